@@ -78,7 +78,7 @@ async def _serve(
     await count_exits(broker)
     slots = await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
     gateway = Gateway(broker, proxy_id, slots, await ClusterVersion.load(broker))
-    watches = Watches(broker, slots, gateway.query_partition)
+    watches = Watches(broker, proxy_id, slots, gateway.query_partition)
     authenticator = await _authenticator(broker, settings)
     app = App(
         gateway,

@@ -23,6 +23,7 @@ COLUMNS_RECEIVED: Final = "credits received as columns"
 SHORT_WHILE_IN_TRANSIT: Final = "payer short while money could come back"
 BATCH_RETRIED: Final = "partly decided batch retried"
 RESUMED: Final = "watcher resumed from its cursors"
+OWNER_UNSUBSCRIBED: Final = "subscription ended by a change of owner"
 STALE_FRAME: Final = "stored frame that does not chain"
 FORBIDDEN: Final = "debit by a non-owner rejected"
 FORMER_OWNER: Final = "retry by a former owner"
@@ -161,6 +162,7 @@ REQUIRED: Final = (
     SHORT_WHILE_IN_TRANSIT,
     BATCH_RETRIED,
     RESUMED,
+    OWNER_UNSUBSCRIBED,
     STALE_FRAME,
     FORBIDDEN,
     FORMER_OWNER,
@@ -233,7 +235,7 @@ REQUIRED: Final = (
     rejected("replacement", Rejection.FROM_ACCOUNT_NOT_OPEN),
     *(
         frame_fault(kind, fault)
-        for kind in ("query", "response")
+        for kind in ("query", "response", "announcement")
         for fault in ("lost", "duplicated", "late")
     ),
     *(rejected("capture", reason) for reason in HOLD_CLOSED),

@@ -9,10 +9,13 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from contracts.subjects import is_response_subject, query_subject
+from contracts.subjects import is_response_subject, listen_subject, query_subject
 from simulation.cases import frame_fault
 
 _CALM_COPY: Final = (0.0,)
+_ANNOUNCEMENTS_LOST: Final = 0.25
+"""In every run, so that two readers often disagree about what a proxy watches."""
+_LISTEN_PREFIX: Final = listen_subject(0).removesuffix("0")
 _QUERY_PREFIX: Final = query_subject(0).removesuffix("0")
 
 
@@ -54,7 +57,8 @@ class SeededNetworkModel:
         if self.is_over:
             return _CALM_COPY
         rng = self._rng
-        if rng.random() < self._lost:
+        lost = _ANNOUNCEMENTS_LOST if subject.startswith(_LISTEN_PREFIX) else self._lost
+        if rng.random() < lost:
             self._count(subject, "lost")
             return ()
         copies = [self._lateness_s(subject)]
@@ -94,5 +98,7 @@ class SeededNetworkModel:
         self._faults[f"push {fault}"] += 1
         if subject.startswith(_QUERY_PREFIX):
             self._cases[frame_fault("query", fault)] += 1
+        elif subject.startswith(_LISTEN_PREFIX):
+            self._cases[frame_fault("announcement", fault)] += 1
         elif is_response_subject(subject):
             self._cases[frame_fault("response", fault)] += 1

@@ -191,8 +191,9 @@ class World:
             ProxyProcess(name, server, folder, rng, partition_count=count, archive=None)
             for name in map(self._named, ("p0", "p1"))
         ]
+        for process in (*self.readers, *self.proxies):
+            process.cluster_version = self.cluster_version
         for proxy in self.proxies:
-            proxy.cluster_version = self.cluster_version
             proxy.wall_ms = partial(self._skewed_ms, self._skews.choice(_PROXY_SKEWS_MS))
         self._wanted: list[Process] = [
             *(present for present, _ in self._pairs),

@@ -1,16 +1,21 @@
 """Account changes, which readers push to proxies for live balances.
 
-A reader pushes a partition's changes while any proxy is subscribed. Pushes can be lost; a proxy
-that detects a gap fills it with a `ChangesQuery`.
+Each proxy announces the accounts that it watches, and readers push it their changes. Pushes can be
+lost; a proxy that detects a gap fills it with a `ChangesQuery`.
 """
 
 from enum import IntEnum
-from typing import Annotated
+from typing import Annotated, Final
+from zlib import crc32
 
 from msgspec import Meta, Struct
 
-from contracts.limits import CHANGE_FRAME_CHANGES_MAX
+from contracts.limits import ANNOUNCED_ACCOUNTS_MAX, CHANGE_FRAME_CHANGES_MAX
 from contracts.messages.commands import Refund, Terms, is_forced
+from contracts.subjects import is_sender_id
+
+ACCOUNT_HASH_DTYPE: Final = "<u4"
+_HASH_BYTES: Final = 4
 
 
 class Direction(IntEnum):
@@ -86,7 +91,7 @@ class Change(Struct, frozen=True, array_like=True):
 
 
 class ChangeFrame(Struct, frozen=True, array_like=True):
-    """All changes of a partition's accounts in consecutive events.
+    """All changes of the covered accounts in consecutive events of a partition.
 
     The next frame of the same reader begins where this one ends. Other readers of the partition
     push the same changes, but may divide them into other frames.
@@ -99,3 +104,33 @@ class ChangeFrame(Struct, frozen=True, array_like=True):
     """Sequence of the last one."""
     changes: Annotated[list[Change], Meta(max_length=CHANGE_FRAME_CHANGES_MAX)]
     """Ordered by sequence."""
+    version: int | None = None
+    """The frame covers the accounts of the `Announcement` with this version; None covers all."""
+
+
+class Announcement(Struct, frozen=True, array_like=True):
+    """All accounts that a proxy watches in a partition. It replaces the proxy's previous one.
+
+    A proxy of 2.3 sends an empty message instead, and a reader of 2.3 ignores the content. In both
+    cases the reader pushes all changes to `subjects.change_subject`.
+    """
+
+    proxy_id: str
+    version: int
+    """Increases whenever the accounts change."""
+    account_hashes: Annotated[
+        bytes, Meta(min_length=_HASH_BYTES, max_length=_HASH_BYTES * ANNOUNCED_ACCOUNTS_MAX)
+    ]
+    """The `account_hash` of each account, as ACCOUNT_HASH_DTYPE. The ids would not fit a frame."""
+
+    def __post_init__(self) -> None:
+        """Raise ValueError if a reader could not use this announcement."""
+        if not is_sender_id(self.proxy_id):
+            raise ValueError("the proxy's id can't be part of a subject")
+        if len(self.account_hashes) % _HASH_BYTES:
+            raise ValueError("the last hash is incomplete")
+
+
+def account_hash(account_id: str) -> int:
+    """Return the CRC-32 of an id. A collision only brings a proxy changes that it then drops."""
+    return crc32(account_id.encode())

@@ -25,7 +25,7 @@ from contracts.messages.batches import (
     events_of,
     rows_in,
 )
-from contracts.messages.changes import ChangeFrame
+from contracts.messages.changes import Announcement, ChangeFrame
 from contracts.messages.commands import Caller, Command, Id, Timestamp
 from contracts.messages.events import Event
 from contracts.messages.results import BatchResult, Result, StageTimes
@@ -307,6 +307,7 @@ DECIDED_BATCH: Final = _Codec(DecidedBatch, _COLUMNS)
 RECEIVED_BATCH: Final = _Codec(ReceivedBatch, _CREDITS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)
+ANNOUNCEMENT: Final = _Codec(Announcement)
 QUERY_FRAME: Final = _Codec(QueryFrame)
 RESPONSE_FRAME: Final = _Codec(ResponseFrame)
 

@@ -29,7 +29,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
 from functools import lru_cache
-from itertools import accumulate, count, islice, repeat
+from itertools import accumulate, islice, repeat
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -145,10 +145,11 @@ class Table:
         """Return the fields of a row, starting with its sequence and its timestamp."""
         return _table_row(self.format, self.data, index, self.first_sequence, self.at_ms)
 
-    def rows(self, kind: Callable[..., _R]) -> Iterator[_R]:
-        """Yield all rows as instances of `kind`, several times as fast as one by one."""
-        sequences = count(self.first_sequence)
-        return map(kind, sequences, repeat(self.at_ms), *map(_values_of, self.columns))
+    def rows(self, kind: Callable[..., _R], indexes: NDArray[np.int64]) -> Iterator[_R]:
+        """Yield some rows as instances of `kind`, several times as fast as one by one."""
+        sequences = (self.first_sequence + indexes).tolist()
+        values = [_values_of(column[indexes]) for column in self.columns]
+        return map(kind, sequences, repeat(self.at_ms), *values)
 
     def part(self, start: int, end: int) -> "Table":
         """Return the rows with indexes in [start, end), without copying them."""

@@ -9,6 +9,10 @@ receives them followed by the account's state. If the account changed again mean
 queried too. Otherwise the listener is live, and pushed frames bring it every change until a frame
 is lost.
 
+Readers push only the accounts that the proxy has announced. Each announcement has a version, and
+each frame names the version that it covers. A backfill waits until a frame has covered its account.
+A reader may still use an older version: for the accounts added since, its frames count as lost.
+
 When an account's settings change, all its listeners wait again, so that the reader can reject
 clients that no longer own the account.
 
@@ -18,11 +22,20 @@ independent of the broker, connections and the clock.
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import takewhile
 from typing import Generic, TypeVar
 
+import numpy as np
 from msgspec import Struct, structs
 
-from contracts.messages.changes import Change, ChangeFrame, Direction
+from contracts.messages.changes import (
+    ACCOUNT_HASH_DTYPE,
+    Announcement,
+    Change,
+    ChangeFrame,
+    Direction,
+    account_hash,
+)
 from contracts.messages.queries import AccountChanges, ChangesResponse, Gap, Missing, NotFound
 from proxy.live.messages import AccountMessage, change_message, live_error, state_message
 from proxy.problems import BY_MISSING, Problem
@@ -55,15 +68,27 @@ OpenGap = tuple[Gap, list[Watch[L]]]
 class Feed(Generic[L]):
     """The watched accounts of one partition."""
 
-    def __init__(self, partition: int, owner_of: Callable[[L], str | None]) -> None:
-        """`owner_of` returns whose accounts a listener may watch, None if it may watch all."""
+    def __init__(
+        self, partition: int, owner_of: Callable[[L], str | None], version: int = 0
+    ) -> None:
+        """`owner_of` returns whose accounts a listener may watch, None if it may watch all.
+
+        `version` is the last of the proxy's previous feed, whose frames may still arrive.
+        """
         self.partition = partition
+        self.version = version
+        """Increases whenever an account is added or removed."""
+        self._covered_version = version
+        """The highest version that a frame has covered."""
         self._owner_of = owner_of
         self.seen: int | None = None
         """Sequence up to which frames have arrived; None before the first one."""
         self._responded_sequence = 0
         """The highest sequence in any response. It may be ahead of the frames and other readers."""
         self._accounts: dict[str, dict[L, Watch[L]]] = {}
+        self._hashes: dict[str, int] = {}
+        self._added_in: dict[str, int] = {}
+        """By account, the version since which it has been watched, in ascending order."""
         self._changed: dict[str, int] = {}
         """By account, the sequence of the newest change that frames delivered or may have missed.
         """
@@ -78,7 +103,16 @@ class Feed(Generic[L]):
     @property
     def has_gaps(self) -> bool:
         """Whether `next_gaps` would return any."""
-        return self.seen is not None and bool(self._waiting)
+        return any(self.is_covered(watch.account_id) for watch in self._waiting)
+
+    def is_covered(self, account_id: str) -> bool:
+        """Return whether a reader has begun to push the changes of a watched account."""
+        return self._added_in[account_id] <= self._covered_version
+
+    def announcement(self, proxy_id: str) -> Announcement:
+        """Return what tells the readers which accounts are watched now."""
+        hashes = np.fromiter(self._hashes.values(), ACCOUNT_HASH_DTYPE)
+        return Announcement(proxy_id, self.version, hashes.tobytes())
 
     def subscribe(
         self,
@@ -91,7 +125,12 @@ class Feed(Generic[L]):
         """Subscribe a listener to an account, after a sequence or from its current state."""
         self.unsubscribe(listener, account_id)
         watch = Watch(listener, account_id, after, after_ms, remaining)
-        self._accounts.setdefault(account_id, {})[listener] = watch
+        if account_id not in self._accounts:
+            self.version += 1
+            self._accounts[account_id] = {}
+            self._hashes[account_id] = account_hash(account_id)
+            self._added_in[account_id] = self.version
+        self._accounts[account_id][listener] = watch
         self._waiting[watch] = None
 
     def unsubscribe(self, listener: L, account_id: str) -> None:
@@ -100,36 +139,45 @@ class Feed(Generic[L]):
         if listener in watches:
             self._waiting.pop(watches.pop(listener), None)
             if not watches:
+                self.version += 1
                 del self._accounts[account_id]
+                del self._hashes[account_id]
+                del self._added_in[account_id]
                 self._changed.pop(account_id, None)
 
     def apply(self, frame: ChangeFrame) -> list[Delivery[L]]:
         """Apply a frame, which may arrive late, twice, or after others were lost."""
+        version = self.version if frame.version is None else frame.version
+        self._covered_version = max(self._covered_version, version)
         seen = self.seen
         if seen is not None and frame.tip_sequence <= seen:
             return []
         self.seen = frame.tip_sequence
         if seen is None or frame.after_sequence > seen:
-            self._changed = dict.fromkeys(self._accounts, frame.tip_sequence)
-            for watches in self._accounts.values():
-                self._wait_again(watches.values(), seen or 0)
+            self._note_missed(self._accounts, seen or 0, frame.tip_sequence)
             return []
+        newest_first = reversed(self._added_in)
+        uncovered = takewhile(lambda each: self._added_in[each] > version, newest_first)
+        self._note_missed(uncovered, seen, frame.tip_sequence)
         deliveries: list[Delivery[L]] = []
         for change in frame.changes:
-            if change.sequence > seen and change.account_id in self._accounts:
+            added_in = self._added_in.get(change.account_id)
+            is_covered = added_in is not None and added_in <= version
+            if is_covered and change.sequence > seen:
                 deliveries += self._deliver(change)
         return deliveries
 
     def next_gaps(self, limit: int) -> list[list[OpenGap[L]]]:
         """Return the new gaps in chunks of at most `limit`. Call `resolve` for each chunk."""
-        if self.seen is None:
-            return []
         found: defaultdict[Gap, list[Watch[L]]] = defaultdict(list)
-        for watch in self._waiting:
+        covered = [watch for watch in self._waiting if self.is_covered(watch.account_id)]
+        for watch in covered:
             owner = self._owner_of(watch.listener)
             gap = Gap(watch.account_id, watch.after, owner, watch.after_ms, watch.remaining)
             found[gap].append(watch)
-        self._waiting.clear()
+        self._waiting = {
+            each: None for each in self._waiting if not self.is_covered(each.account_id)
+        }
         # A client's cursor may need history that the readers are still downloading. Its whole chunk
         # then fails, so it must not share one with the listeners that need no such history.
         recent = [(gap, watches) for gap, watches in found.items() if gap.after_ms is None]
@@ -218,6 +266,13 @@ class Feed(Generic[L]):
             (audience, change_message(self.partition, settings, change, reads_all=reads_all))
             for reads_all, audience in audiences.items()
         ]
+
+    def _note_missed(self, account_ids: Iterable[str], seen: int, tip: int) -> None:
+        """Record that no frame will bring these accounts' changes after `seen`, up to `tip`."""
+        for account_id in account_ids:
+            self._changed[account_id] = tip
+            watches = self._accounts[account_id].values()
+            self._wait_again([each for each in watches if (each.after or 0) < tip], seen)
 
     def _wait_again(self, watches: Iterable[Watch[L]], seen: int) -> None:
         """Move live subscriptions back to waiting. They have all changes up to `seen`."""

@@ -4,7 +4,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import LISTEN_INTERVAL_MS, REPLAY_CHANGES_MAX
+from contracts.limits import ANNOUNCED_ACCOUNTS_MAX, LISTEN_INTERVAL_MS, REPLAY_CHANGES_MAX
 
 MARGIN_UPDATES: Final = 24
 
@@ -15,7 +15,7 @@ SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + MARGIN_UPDATES
 class LiveLimits(Struct, frozen=True, kw_only=True):
     """Sizes and intervals of subscriptions. A proxy uses the defaults."""
 
-    watches_max: int = 100_000
+    watches_max: int = ANNOUNCED_ACCOUNTS_MAX
     """Subscriptions per process, counting each pair of account and listener."""
     connection_accounts_max: int = 1_000
     """Accounts that one connection may watch."""

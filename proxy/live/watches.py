@@ -1,22 +1,25 @@
 """Subscriptions: deliver every change of a watched account to its listeners.
 
 For each partition with a watched account, this proxy subscribes to the changes that readers push,
-and sends the readers a heartbeat every 2 s. Lost changes are backfilled with a query.
+and announces its accounts to the readers: when it adds one, and every 2 s as a heartbeat. Lost
+changes are backfilled with a query.
 """
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import Final, Protocol
 
 from contracts.cursors import EventCursor
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX
-from contracts.messages.frames import CHANGE_FRAME, FrameDecodeError
+from contracts.messages.frames import ANNOUNCEMENT, CHANGE_FRAME, FrameDecodeError
 from contracts.messages.queries import ChangesQuery, ChangesResponse, NotFound, Query, Response
 from contracts.slot_map import SlotMap
-from contracts.subjects import change_subject, listen_subject
+from contracts.subjects import change_subject, listen_subject, watched_subject
 from infra.broker.port import Broker, DisconnectedError
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
@@ -29,6 +32,9 @@ _log = logging.getLogger(__name__)
 
 _COALESCE_S: Final = 0.02
 """Gaps are coalesced for this long, because thousands of clients may connect at once."""
+
+_ANNOUNCED_BYTES_PER_S: Final = 1_000_000
+"""Each announcement repeats all accounts, so large ones are paced: 0.4 s for 100,000 accounts."""
 
 _RETRY_S: Final = 1.0
 """Delay before a failed query is resent, because an overloaded reader fails it immediately."""
@@ -51,6 +57,7 @@ class Watches:
     def __init__(
         self,
         broker: Broker,
+        proxy_id: str,
         slots: SlotMap,
         query_partition: Callable[[int, Query], Awaitable[Response]],
         limits: LiveLimits = DEFAULT_LIMITS,
@@ -59,12 +66,17 @@ class Watches:
         self.limits = limits
         """Applies to the listeners' connections too."""
         self._broker = broker
+        self._proxy_id = proxy_id
         self._slots = slots
         self._query_partition = query_partition
         self._count = 0
         self._feeds: dict[int, Feed[Listener]] = {}
         """The feeds of partitions with watched accounts, by partition."""
         self._new_feeds: asyncio.Queue[Feed[Listener]] = asyncio.Queue()
+        self._retired_version = 0
+        """The highest version of any feed that has ended. A new feed continues from there."""
+        self._has_new_accounts = defaultdict[int, asyncio.Event](asyncio.Event)
+        """By partition."""
         self._has_gaps = asyncio.Event()
 
     def watch(self, listener: Listener, account_id: str, cursor: EventCursor | None) -> None:
@@ -79,10 +91,14 @@ class Watches:
         partition = self._slots.partition_of(account_id)
         feed = self._feeds.get(partition)
         if feed is None:
-            feed = self._feeds[partition] = Feed(partition, attrgetter("identity.owner"))
+            feed = Feed(partition, attrgetter("identity.owner"), self._retired_version)
+            self._feeds[partition] = feed
             self._new_feeds.put_nowait(feed)
         feed.subscribe(listener, account_id, *(cursor or (None, None)))
-        self._has_gaps.set()
+        if feed.is_covered(account_id):
+            self._has_gaps.set()
+        else:
+            self._has_new_accounts[partition].set()
 
     def unwatch(self, listener: Listener, account_id: str) -> None:
         """End a listener's subscription to an account."""
@@ -103,15 +119,25 @@ class Watches:
         partition = feed.partition
         await self._broker.connected()
         receive = partial(self._receive, feed)
-        subscription = await self._broker.subscribe(change_subject(partition), receive)
+        # A reader of 2.3, or one without room for the announcement, pushes to the common subject.
+        subjects = (watched_subject(partition, self._proxy_id), change_subject(partition))
+        subscriptions = [await self._broker.subscribe(each, receive) for each in subjects]
+        has_new_accounts = self._has_new_accounts[partition]
         while not feed.is_idle:
+            has_new_accounts.clear()
+            data = ANNOUNCEMENT.encode(feed.announcement(self._proxy_id))
             try:
-                await self._broker.publish(listen_subject(partition), b"")
+                await self._broker.publish(listen_subject(partition), data)
             except DisconnectedError:
                 _log.debug("Skipped the subscription heartbeat for partition %s.", partition)
-            await asyncio.sleep(self.limits.listen_interval_ms / 1_000)  # a heartbeat
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self.limits.listen_interval_ms / 1_000):  # a heartbeat
+                    await asyncio.sleep(max(_COALESCE_S, len(data) / _ANNOUNCED_BYTES_PER_S))
+                    await has_new_accounts.wait()
         del self._feeds[partition]
-        await subscription.end()
+        self._retired_version = max(self._retired_version, feed.version)
+        for subscription in subscriptions:
+            await subscription.end()
 
     def _receive(self, feed: Feed[Listener], data: bytes) -> None:
         try:

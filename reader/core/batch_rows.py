@@ -11,7 +11,7 @@ A column has one value per transfer, unless its description says otherwise. The 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import compress, pairwise
+from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
@@ -68,6 +68,7 @@ from reader.core.rows import (
     is_statement_key,
 )
 from reader.core.search_terms import id_terms, memo_terms
+from reader.core.watched import WatchedAccounts
 
 _HAS_ROW: Final = ~np.isin(np.arange(CODE_COUNT), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome consumes its idempotency key, and so produces a row."""
@@ -263,13 +264,21 @@ class ColumnarRows(ABC):
 
     # --- rows ---
 
-    @property
-    def transfers(self) -> Iterator[TransferRow]:
-        """Yield the rows of the transfers that moved money."""
+    def transfers(self, watched: WatchedAccounts | None) -> Iterator[TransferRow]:
+        """Yield the rows of the transfers that moved money: all, or those that may be watched."""
+        is_wanted = self._is_posted
+        if watched is not None:
+            is_wanted = is_wanted & self._may_be_watched(watched)
+        positions = np.flatnonzero(is_wanted)
+        if not len(positions):  # don't build `_table` for nothing
+            return iter(())
         if self._memos.is_ragged:  # `_table` lacks these memos
-            positions = np.flatnonzero(self._is_posted)
             return map(self._transfer_row, positions.tolist())
-        return compress(self._table.rows(TransferRow), self._is_posted.tolist())
+        return self._table.rows(TransferRow, positions)
+
+    @abstractmethod
+    def _may_be_watched(self, watched: WatchedAccounts) -> Mask:
+        """Return whether each transfer has an account in this partition that may be watched."""
 
     def _row(self, position: int) -> TransferRow | RejectionRow:
         """Return the row of a transfer that has one."""
@@ -474,6 +483,10 @@ class DecidedRows(ColumnarRows):
             balance_minor=row.payer_balance_minor,
         )
 
+    def _may_be_watched(self, watched: WatchedAccounts) -> Mask:
+        by_account = watched.may_include(self._account_numbers)
+        return by_account.take(self._payer_indexes) | by_account.take(self._payee_indexes)
+
     def _columns(self) -> _NamedColumns:
         payer_balances, payee_balances = self._balances_after()
         columns: _NamedColumns = {
@@ -565,6 +578,9 @@ class ReceivedRows(ColumnarRows):
     def search_index(self) -> Numbers:
         """Return no entries: only the payer's partition lists a payment."""
         return NO_KEYS
+
+    def _may_be_watched(self, watched: WatchedAccounts) -> Mask:
+        return watched.may_include(self._payee_numbers)
 
     def _columns(self) -> _NamedColumns:
         # The payers are in other partitions, so a row has their ids, but no number or balance.

@@ -58,6 +58,7 @@ from reader.core.rows import (
     TransferRow,
 )
 from reader.core.transactions import Transactions
+from reader.core.watched import WatchedAccounts
 
 COLUMNS_MIN: Final = 256
 """Smaller batches are applied as single events: columns would save little time, and lookups would
@@ -124,11 +125,16 @@ class Projection:
         }
 
     def apply(
-        self, frame: JournalFrame, cursor: Cursor, changes: list[Change] | None = None
+        self,
+        frame: JournalFrame,
+        cursor: Cursor,
+        changes: list[Change] | None = None,
+        watched: WatchedAccounts | None = None,
     ) -> Results:
         """Apply the frame that leads to `cursor`, and return its results.
 
-        Account changes are appended to `changes`, if given.
+        Account changes are appended to `changes`, if given. With `watched`, those of other
+        accounts may be left out.
         """
         assert frame.first_sequence + frame.count == cursor.tip.sequence + 1, "the cursor follows"
         if not self.cursor.tip.sequence:  # this is the journal's first frame
@@ -141,7 +147,7 @@ class Projection:
         if isinstance(frame, EventFrame):
             self._apply_events(frame, results, changes, is_batch=False)
         else:
-            self._apply_batch(frame, results, changes)
+            self._apply_batch(frame, results, changes, watched)
 
         if not only_closes(frame):
             self.active_ms = self.at_ms
@@ -293,19 +299,26 @@ class Projection:
     # --- batches ---
 
     def _apply_batch(
-        self, frame: DecidedBatch | ReceivedBatch, results: Results, changes: list[Change] | None
+        self,
+        frame: DecidedBatch | ReceivedBatch,
+        results: Results,
+        changes: list[Change] | None,
+        watched: WatchedAccounts | None,
     ) -> None:
         """Apply a batch. Its transfers get no results of their own: see `_report_batch`."""
         if frame.count < COLUMNS_MIN:
             discarded_results = Results()
             self._apply_events(frame.expanded(), discarded_results, changes, is_batch=True)
         else:
-            self._apply_columns(frame, changes)
+            self._apply_columns(frame, changes, watched)
         if isinstance(frame, DecidedBatch):
             self._report_batch(frame, results)
 
     def _apply_columns(
-        self, frame: DecidedBatch | ReceivedBatch, changes: list[Change] | None
+        self,
+        frame: DecidedBatch | ReceivedBatch,
+        changes: list[Change] | None,
+        watched: WatchedAccounts | None,
     ) -> None:
         """Apply a batch as columns, with the same effect as applying its events one by one."""
         if frame.at_ms != self.at_ms:
@@ -316,7 +329,7 @@ class Projection:
             rows = self._post_received(frame)
         self.memtable.add(rows)
         if changes is not None:
-            for transfer in rows.transfers:
+            for transfer in rows.transfers(watched):
                 changes.extend(changes_of(transfer, self.accounts))
 
     def _post_decided(self, decided: DecidedBatch) -> ColumnarRows:

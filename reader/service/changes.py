@@ -1,75 +1,141 @@
-"""Pushes account changes to the proxies while at least one is subscribed to the partition."""
+"""Pushes each proxy the changes of the accounts that it has announced."""
 
 import asyncio
 import logging
+from typing import Final
+
+from msgspec import Struct
 
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, LISTEN_TIMEOUT_MS
-from contracts.messages.changes import Change, ChangeFrame
-from contracts.messages.frames import CHANGE_FRAME
-from contracts.subjects import change_subject, listen_subject
+from contracts.messages.changes import Announcement, Change, ChangeFrame
+from contracts.messages.frames import ANNOUNCEMENT, CHANGE_FRAME, FrameDecodeError
+from contracts.subjects import change_subject, listen_subject, watched_subject
 from infra.broker.port import Broker, DisconnectedError, SubjectSubscription
 from infra.runtime.coalescer import Coalescer
 from reader.core.projection import Projection
+from reader.core.watched import WatchedAccounts
 
 _log = logging.getLogger(__name__)
 
+_EVERY_PROXY: Final = ""
+"""In place of a proxy's id: the destination of frames that cover all accounts."""
 
-async def send_changes(broker: Broker, partition: int, frames: list[ChangeFrame]) -> None:
+
+async def send_changes(broker: Broker, subject: str, frames: list[ChangeFrame]) -> None:
     """Publish a partition's change frames. A proxy detects a lost frame and queries the gap."""
     for frame in frames:
         try:
-            await broker.publish(change_subject(partition), CHANGE_FRAME.encode(frame))
+            await broker.publish(subject, CHANGE_FRAME.encode(frame))
         except DisconnectedError:
             _log.warning(
                 "partition %s: %s changes not sent: no connection. Proxies will query them",
-                partition,
+                frame.partition,
                 len(frame.changes),
             )
 
 
+class _Destination(Struct):
+    """A subject that gets a series of consecutive frames."""
+
+    subject: str
+    pushed: int
+    """The sequence up to which changes were pushed."""
+    version: int | None
+    """That of the announcement by which changes are selected; None if all are pushed."""
+    expires_s: float = 0.0
+    """By the event loop's clock."""
+
+
 class Changes:
-    """Publishes one partition's changes, and tracks whether any proxy is listening."""
+    """Publishes one partition's changes, and tracks which proxies are listening."""
 
     def __init__(
-        self, partition: int, projection: Projection, unsent: Coalescer[int, ChangeFrame]
+        self, partition: int, projection: Projection, unsent: Coalescer[str, ChangeFrame]
     ) -> None:
         self._partition = partition
         self._projection = projection
         self._unsent = unsent
-        self._listened_until_s = 0.0
-        """When the proxies' latest announcement expires, by the event loop's clock."""
-        self._pushed = 0
-        """The sequence up to which changes were pushed."""
+        self._watched = WatchedAccounts(projection.accounts.account_ids)
+        self._destinations: dict[str, _Destination] = {}
+        """By proxy id, in the order in which they expire."""
 
     async def serve(self, broker: Broker) -> SubjectSubscription:
-        """Subscribe to the proxies' announcements that they are listening."""
-        return await broker.subscribe(listen_subject(self._partition), self._on_listen)
+        """Subscribe to the proxies' announcements."""
+        return await broker.subscribe(listen_subject(self._partition), self._on_announcement)
 
-    def wanted(self) -> list[Change] | None:
-        """Return a list to collect the next frame's changes in; None if no proxy is listening."""
-        has_listener = asyncio.get_running_loop().time() < self._listened_until_s
-        return [] if has_listener else None
+    def wanted(self) -> tuple[list[Change] | None, WatchedAccounts | None]:
+        """Return a list to collect the next frame's changes in, and the accounts that matter.
+
+        The list is None if no proxy is listening. The accounts are None if all of them matter.
+        """
+        self._expire()
+        if not self._destinations:
+            return None, None
+        if _EVERY_PROXY in self._destinations:
+            return [], None
+        return [], self._watched
 
     def push(self, changes: list[Change]) -> None:
-        """Push all changes since the last push, in as many frames as they need."""
+        """Push the changes of the frame that was just applied to the proxies that want them."""
+        if _EVERY_PROXY in self._destinations:
+            self._push(self._destinations[_EVERY_PROXY], changes)
+        for proxy_id, selected in self._watched.route(changes):
+            self._push(self._destinations[proxy_id], selected)
+
+    def _push(self, destination: _Destination, changes: list[Change]) -> None:
+        """Bring a destination up to the tip, in as many frames as its changes need."""
         while len(changes) > CHANGE_FRAME_CHANGES_MAX:
             cut = CHANGE_FRAME_CHANGES_MAX
             while changes[cut - 1].sequence == changes[cut].sequence:
                 cut -= 1  # the changes of an event stay together
-            self._push(changes[:cut], changes[cut - 1].sequence)
+            self._push_frame(destination, changes[:cut], changes[cut - 1].sequence)
             changes = changes[cut:]
-        self._push(changes, self._projection.cursor.tip.sequence)
+        self._push_frame(destination, changes, self._projection.cursor.tip.sequence)
 
-    def _push(self, changes: list[Change], tip: int) -> None:
-        after = self._pushed
-        self._pushed = tip
-        self._unsent.add(self._partition, [ChangeFrame(self._partition, after, tip, changes)])
+    def _push_frame(self, destination: _Destination, changes: list[Change], tip: int) -> None:
+        frame = ChangeFrame(self._partition, destination.pushed, tip, changes, destination.version)
+        destination.pushed = tip
+        self._unsent.add(destination.subject, [frame])
 
-    def _on_listen(self, _: bytes) -> None:
-        """Record that a proxy is listening, and push an empty frame, by which it detects gaps."""
-        now_s = asyncio.get_running_loop().time()
-        if now_s >= self._listened_until_s:
-            # No changes were collected while nobody listened, so no frame may claim to cover them.
-            self._pushed = self._projection.cursor.tip.sequence
-        self._listened_until_s = now_s + LISTEN_TIMEOUT_MS / 1_000
-        self.push([])
+    def _on_announcement(self, data: bytes) -> None:
+        """Push the announced accounts' changes from now on, or else those of all accounts."""
+        self._expire()
+        announcement = _decoded(data)
+        if announcement is not None:
+            proxy_id = announcement.proxy_id
+            if self._watched.put(proxy_id, announcement.account_hashes):
+                subject = watched_subject(self._partition, proxy_id)
+                self._renew(proxy_id, subject, announcement.version)
+                return
+            self._destinations.pop(proxy_id, None)
+        self._renew(_EVERY_PROXY, change_subject(self._partition), None)
+
+    def _renew(self, proxy_id: str, subject: str, version: int | None) -> None:
+        """Keep a destination, and push an empty frame that shows it any gap and what is covered."""
+        destination = self._destinations.pop(proxy_id, None)
+        if destination is None:
+            # No changes were collected for it so far, so no frame may claim to cover them.
+            destination = _Destination(subject, self._projection.cursor.tip.sequence, version)
+        elif destination.version != version:
+            # The events since the last push were searched only for the former accounts.
+            self._push(destination, [])
+            destination.version = version
+        destination.expires_s = asyncio.get_running_loop().time() + LISTEN_TIMEOUT_MS / 1_000
+        self._destinations[proxy_id] = destination
+        self._push(destination, [])
+
+    def _expire(self) -> None:
+        while self._destinations:
+            proxy_id, oldest = next(iter(self._destinations.items()))
+            if asyncio.get_running_loop().time() < oldest.expires_s:
+                return
+            del self._destinations[proxy_id]
+            self._watched.remove(proxy_id)
+
+
+def _decoded(data: bytes) -> Announcement | None:
+    """Return None for anything but an announcement, such as the empty heartbeat of 2.3."""
+    try:
+        return ANNOUNCEMENT.decode(data)
+    except FrameDecodeError:
+        return None

@@ -74,8 +74,10 @@ class Exchange(JetStream):
         """Store a message if a stream accepts it, and hand it to the subscribers."""
         self.store(subject, data)
         for subscription in self._recipients(subject, self.subscriptions):
-            subscription.connection.session.down.publish(
-                subject, subscription.connection.deliver, subscription.handler, data
+            connection = subscription.connection
+            content = b"" if subject in connection.blanked_subjects else data
+            connection.session.down.publish(
+                subject, connection.deliver, subscription.handler, content
             )
 
     def route(
@@ -120,6 +122,8 @@ class MemoryMessages:
         self._server = server
         self.session = TcpConnection(server.network_model)
         """The current TCP connection, replaced on each reconnect."""
+        self.blanked_subjects: frozenset[str] = frozenset()
+        """On these subjects, this connection sends and receives messages without their content."""
         self._is_cut = False
         self._closed = asyncio.Event()
         self._bug: Exception | None = None
@@ -134,6 +138,8 @@ class MemoryMessages:
     async def publish(self, subject: str, data: bytes) -> None:
         """See the port."""
         self._check_connected()
+        if subject in self.blanked_subjects:
+            data = b""
         self.session.up.publish(subject, self._server.publish, subject, data)
 
     async def subscribe(self, subject: str, handler: Handler, *, queue: str = "") -> Subscription:

@@ -18,6 +18,7 @@ from simulation.checks.changes import Changes
 from simulation.checks.history import check_history
 from simulation.checks.queries import Queries
 from simulation.checks.states import replay, state_of
+from simulation.clients.owner import WatchingOwner
 from simulation.world import World
 from writer.core.machine import Machine
 from writer.core.partition import Partition
@@ -44,7 +45,7 @@ class FinalChecks:
         self._rng = rng
         self._queries = queries
 
-    async def check(self, changes: Changes) -> None:
+    async def check(self, changes: Changes, owners: list[WatchingOwner]) -> None:
         """Raise InvariantError on the first violation."""
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
         # Holds expire by their writers' clocks, which converge on a jump in twice its size.
@@ -63,6 +64,8 @@ class FinalChecks:
         self._check_high_water_marks()
         await self._check_readers(self._gateway())
         await self._until(changes.lagging, _READY_S_MAX)
+        for owner in owners:
+            await self._until(owner.overstaying, _READY_S_MAX)
         for reader in self._world.readers:
             self._world.crash(reader)
         await self._check_readers(self._gateway())

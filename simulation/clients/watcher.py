@@ -9,6 +9,7 @@ from contracts.cursors import EventCursor, parse_cursor
 from proxy.access.identity import UNRESTRICTED
 from proxy.access.quota import Limits, Quota
 from proxy.live.send_queue import Update
+from proxy.live.watches import Watches
 from simulation.audit.books import InvariantError
 from simulation.cases import RESUMED, RESUMED_WITHIN_EVENT
 from simulation.checks.changes import Changes
@@ -29,6 +30,7 @@ class Watcher:
         self._changes = changes
         self._rng = rng
         self._cursors: dict[str, EventCursor | None] = {}
+        self._dropped: str | None = None
         self._left = asyncio.Event()
 
     async def run(self, account_ids: Sequence[str]) -> None:
@@ -42,10 +44,23 @@ class Watcher:
             self._world.cases[RESUMED] += bool(self._cursors)
             for account_id in account_ids:
                 watches.watch(self, account_id, self._cursors.get(account_id))
+            churn = asyncio.create_task(self._churn(watches, account_ids))
             await unless_gone(asyncio.ensure_future(self._left.wait()), proxy)
+            churn.cancel()
             self._left.set()
             for account_id in account_ids:
-                watches.unwatch(self, account_id)
+                if account_id != self._dropped:
+                    watches.unwatch(self, account_id)
+            self._dropped = None
+
+    async def _churn(self, watches: Watches, account_ids: Sequence[str]) -> None:
+        """Drop and resume each account in turn, so that announcements race payments."""
+        for account_id in self._rng.sample(account_ids, len(account_ids)):
+            watches.unwatch(self, account_id)
+            self._dropped = account_id
+            await asyncio.sleep(self._rng.random())
+            watches.watch(self, account_id, self._cursors.get(account_id))
+            self._dropped = None
 
     def deliver(self, update: Update) -> None:
         """See Listener."""

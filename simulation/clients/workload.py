@@ -141,6 +141,10 @@ class Workload:
         partitions = self._rng.sample(self._partitions, 2)
         return [self._ids[at, kind] for at in partitions for kind in ("issuer", "a", "b")]
 
+    def owned(self) -> list[str]:
+        """Return an account of each partition that always has an owner, who may change."""
+        return [self._ids[at, "a"] for at in self._partitions]
+
     @property
     def left(self) -> int:
         """The number of commands that clients have yet to take."""

@@ -458,7 +458,7 @@ async def another_proxy(wallet: HttpWallet, relay: Relay, name: str) -> AsyncIte
     world = wallet.world
     broker = world.connect()
     gateway = Gateway(broker, name, world.slots, wall_ms=world.now_ms)
-    watches = Watches(broker, world.slots, gateway.query_partition)
+    watches = Watches(broker, gateway.proxy_id, world.slots, gateway.query_partition)
     app = App(gateway, watches, Coordination.CHOREOGRAPHY, now_ms=world.now_ms)
     port = await listen(HttpServer(app), host="127.0.0.1", port=0)
     relay.target = f"http://127.0.0.1:{port.sockets[0].getsockname()[1]}"

@@ -18,6 +18,10 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
 ADDED: Final[dict[str, str]] = {
+    "ANNOUNCEMENT": "an old reader ignores a heartbeat's content, and pushes all changes",
+    "Announcement": "the content of ANNOUNCEMENT",
+    "ChangeFrame.04.version": "an old proxy ignores it, and gets only frames that cover everything",
+    "subjects.watched_subject": "only for a proxy that announces, and within the old permissions",
     "WriterStatus.backup_errors": "an old proxy ignores it, and finds the same in `nats_errors`",
     "WriterStatus.disks": "an old proxy ignores it",
     "ReaderStatus.disks": "an old proxy ignores it",

@@ -22,6 +22,7 @@ from contracts.cursors import CURSOR_PATTERN, EventCursor
 from contracts.histogram import BOUNDS_US
 from contracts.memos import memo_of
 from contracts.messages import batches, frames, queries, status
+from contracts.messages.changes import account_hash
 from contracts.messages.events import JOURNAL_FORMAT
 from contracts.messages.feed import Position
 from contracts.messages.results import format_decision_times
@@ -164,6 +165,7 @@ def _samples() -> dict[str, object]:
         "page token of filtered entries": str(PageToken(cursor, entries_listing(filtered))),
         "page token of closed holds": str(PageToken(cursor, CLOSED_HOLDS)),
         "page token of transfers": transfer_list([], queries.Rank(1, 2, 3))["next_page_token"],
+        "Announcement's hash of an account": account_hash("ann@credit"),
         "journal of the coordinator": subjects.journal_stream(COORDINATOR),
     }
 

@@ -107,7 +107,9 @@ async def run_wallet(
             world.reader(),
             world.writer(*absent),
         ):
-            watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
+            watches = Watches(
+                world.proxy_connection, gateway.proxy_id, world.slots, gateway.query_partition
+            )
             app = App(gateway, watches, Coordination.CHOREOGRAPHY, now_ms=world.now_ms, **options)
             open_port = await listen(
                 HttpServer(app),

@@ -18,8 +18,8 @@ class Heard:
         self._reader = reader
         self._came = asyncio.Event()
 
-    async def start(self) -> None:
-        await self._reader.client.subscribe(change_subject(0), self._note)
+    async def start(self, subject: str = change_subject(0)) -> None:
+        await self._reader.client.subscribe(subject, self._note)
 
     async def listen(self) -> None:
         await self._reader.client.publish(listen_subject(0), b"")

@@ -11,6 +11,7 @@ from reader.core.memtable import Memtable
 from reader.core.projection import Projection
 from reader.core.rows import AnyRow, row_of
 from reader.core.snapshot import dump_state
+from reader.core.watched import WatchedAccounts
 from reader.queries.history import History, store
 from reader.service.flusher import opened
 from tests.support.chained_frames import decode_event_frame
@@ -41,13 +42,20 @@ class Desk:
         self._stream_sequence = self.state.cursor.stream_sequence
         self._taken: Iterator[bytes] | None = None
 
-    def take(self, data: bytes, changes: list[Change] | None = None) -> dict[str, list[Result]]:
+    def take(
+        self,
+        data: bytes,
+        changes: list[Change] | None = None,
+        watched: WatchedAccounts | None = None,
+    ) -> dict[str, list[Result]]:
         self._stream_sequence += 1
         tip = self.projection.cursor.tip
         step = verify_frame(tip if tip.sequence else genesis_before(self._partition, data), data)
         assert isinstance(step, Chained), step
         content = decode_event_frame(data) if self._expands else step.content
-        results = self.projection.apply(content, Cursor(step.tip, self._stream_sequence), changes)
+        results = self.projection.apply(
+            content, Cursor(step.tip, self._stream_sequence), changes, watched
+        )
         self.batch_results = results.batches
         return results.singles
 

@@ -134,8 +134,8 @@ async def test_a_subscriber_resumes_after_any_change_of_a_transaction(tmp_path: 
 
         async def resumed(after: int, after_ms: int | None, remaining: int) -> list[AccountMessage]:
             feed = Feed[int](0, lambda _: None)
-            feed.apply(ChangeFrame(0, tip, tip, []))
             feed.subscribe(0, "anna", after, after_ms, remaining)
+            feed.apply(ChangeFrame(0, tip, tip, []))
             (gaps,) = feed.next_gaps(1)
             response = await reader.query(ChangesQuery([gaps[0][0]], 999))
             assert isinstance(response, ChangesResponse)

@@ -23,6 +23,7 @@ from contracts.subjects import (
     journal_subject,
     queue_stream,
     step_subject,
+    watched_subject,
 )
 from ewallet.host.data_folder import open_data_folder
 from ewallet.nats.binary import find_nats_server
@@ -163,6 +164,7 @@ FORBIDDEN = [
     (Role.PROXY, "wallet.end.0"),
     (Role.PROXY, "wallet.evt.0"),
     (Role.PROXY, "wallet.res.proxy-1"),
+    (Role.PROXY, watched_subject(0, "proxy-1")),
     (Role.PROXY, "wallet.chg.0"),
     (Role.PROXY, "wallet.step.0"),
     (Role.PROXY, "wallet.step.1"),
@@ -205,6 +207,7 @@ FORBIDDEN = [
     (Role.WRITER, "$JS.API.STREAM.UPDATE.CMD_c0"),
     (Role.WRITER, "$JS.API.STREAM.DELETE.EVT_c0"),
     (Role.WRITER, "wallet.res.proxy-1"),
+    (Role.WRITER, watched_subject(0, "proxy-1")),
     (Role.WRITER, "wallet.chg.0"),
     (Role.WRITER, "wallet.listen.0"),
     (Role.WRITER, "$JS.API.STREAM.CREATE.OTHER"),
@@ -224,6 +227,7 @@ ALLOWED = [
     (Role.PROXY, "wallet.listen.1"),
     (Role.PROXY, "wallet.status.writer"),
     (Role.READER, "wallet.res.proxy-1"),
+    (Role.READER, watched_subject(0, "proxy-1")),
     (Role.READER, "wallet.chg.1"),
     (Role.READER, "_INBOX_proxy.any"),
     (Role.READER, "_INBOX_writer.audit.any"),

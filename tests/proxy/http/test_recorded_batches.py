@@ -117,7 +117,9 @@ async def test_hostile_batches_are_decided_as_in_2_2(tmp_path: Path) -> None:
         for code, (bank, *others) in ACCOUNTS.items():
             await submit(gateway, OpenAccount(bank, code, 60))
             await submit(gateway, *(OpenAccount(each, code, 0) for each in others))
-        watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
+        watches = Watches(
+            world.proxy_connection, gateway.proxy_id, world.slots, gateway.query_partition
+        )
         server = HttpServer(App(gateway, watches, Coordination.CHOREOGRAPHY))
         for _ in range(20):
             outcomes += await send_arrow(server, rng, random_rows(rng, 200, earlier))

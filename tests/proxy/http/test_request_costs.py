@@ -283,7 +283,9 @@ async def serving(folder: Path) -> AsyncIterator[tuple[Services, HttpServer]]:
     async with world.gateway() as gateway, world.reader(), world.writer(3):
         funds = {POOR: 1, RICH: 10**9, NEAR: 0, FAR: 0}
         await submit(gateway, *(OpenAccount(each, "USD", funds[each]) for each in funds))
-        watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
+        watches = Watches(
+            world.proxy_connection, gateway.proxy_id, world.slots, gateway.query_partition
+        )
         yield world, HttpServer(App(gateway, watches, Coordination.CHOREOGRAPHY))
 
 

@@ -102,5 +102,5 @@ async def serving(
     gateway = Gateway(connection, "proxy", world.slots, wall_ms=world.now_ms)
     async with world.serving(gateway), world.writer(), world.reader():
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in [*ACCOUNTS, "fees"]))
-        watches = Watches(connection, world.slots, gateway.query_partition)
+        watches = Watches(connection, gateway.proxy_id, world.slots, gateway.query_partition)
         yield HttpServer(App(gateway, watches, Coordination.CHOREOGRAPHY))

@@ -6,9 +6,17 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from random import Random
 
+import numpy as np
 from msgspec import structs
 
-from contracts.messages.changes import Change, ChangeFrame, Direction
+from contracts.messages.changes import (
+    ACCOUNT_HASH_DTYPE,
+    Announcement,
+    Change,
+    ChangeFrame,
+    Direction,
+    account_hash,
+)
 from contracts.messages.queries import AccountChanges, ChangesResponse, Gap, Missing, NotFound
 from proxy.live.feed import Delivery, Feed, OpenGap
 from proxy.live.messages import AccountMessage
@@ -77,23 +85,34 @@ class Reader:
         self.ledger = ledger
         self.tip = ledger.tip
         self.pushed: int | None = None
+        self.announced: Announcement | None = None
+        """None if it pushes all changes, as a reader of 2.3 does."""
 
-    def hear(self) -> ChangeFrame:
-        after = self.tip if self.pushed is None else self.pushed
+    def hear(self, announced: Announcement | None) -> list[ChangeFrame]:
+        frames = [] if self.pushed is None else [self._frame(self.pushed, self.tip, [])]
+        self.announced = announced
         self.pushed = self.tip
-        return ChangeFrame(0, after, self.tip, [])
+        return [*frames, self._frame(self.tip, self.tip, [])]
+
+    def _frame(self, after: int, tip: int, changes: list[Change]) -> ChangeFrame:
+        return ChangeFrame(
+            0, after, tip, changes, self.announced.version if self.announced else None
+        )
 
     def advance(self, until: int) -> list[ChangeFrame]:
         """Read up to a sequence, in one frame or in one for each change."""
         until = min(max(until, self.tip), self.ledger.tip)
         changes = [each for each in self.ledger.changes if self.tip < each.sequence <= until]
+        if self.announced:
+            hashes = np.frombuffer(self.announced.account_hashes, ACCOUNT_HASH_DTYPE).tolist()
+            changes = [each for each in changes if account_hash(each.account_id) in hashes]
         self.tip = until
         if self.pushed is None or not changes:
             return []
         chunks = [changes] if until % 2 else [[each] for each in changes]
         frames = []
         for chunk in chunks:
-            frames.append(ChangeFrame(0, self.pushed, chunk[-1].sequence, chunk))
+            frames.append(self._frame(self.pushed, chunk[-1].sequence, chunk))
             self.pushed = chunk[-1].sequence
         return frames
 
@@ -189,7 +208,7 @@ class Stage:
         """Stop injecting faults: the readers catch up, and all gaps are backfilled."""
         self.lags = False
         for reader in self.readers:
-            self.frames += [*reader.advance(self.ledger.tip), reader.hear()]
+            self.frames += [*reader.advance(self.ledger.tip), *reader.hear(self.announcement())]
         while self.frames:
             self.dispatch(self.feed.apply(self.frames.pop(0)))
         self.send_queries()
@@ -223,7 +242,14 @@ class Stage:
                 self.dispatch(self.feed.apply(frame))
 
     def listen(self) -> None:
-        self.frames += [each.hear() for each in self.readers if self.rng.random() < 0.9]
+        for reader in self.readers:
+            if self.rng.random() < 0.7:
+                self.frames += reader.hear(self.announcement())
+
+    def announcement(self) -> Announcement | None:
+        if self.feed.is_idle or self.rng.random() < 0.1:
+            return None
+        return self.feed.announcement("p")
 
     def send_queries(self) -> None:
         for gaps in self.feed.next_gaps(self.rng.choice((1, 2, 9))):

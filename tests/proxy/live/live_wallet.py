@@ -139,7 +139,9 @@ async def run_live_wallet(
 async def serve_live(
     world: Services, gateway: Gateway, *, limits: LiveLimits = DEFAULT_LIMITS, **options: Any
 ) -> AsyncIterator[LiveWallet]:
-    watches = Watches(world.proxy_connection, world.slots, gateway.query_partition, limits)
+    watches = Watches(
+        world.proxy_connection, gateway.proxy_id, world.slots, gateway.query_partition, limits
+    )
     server = HttpServer(App(gateway, watches, Coordination.TCC, list(Coordination), **options))
     open_port = await listen(server, host="127.0.0.1", port=0)
     host, port = open_port.sockets[0].getsockname()

@@ -100,6 +100,27 @@ def test_changes_pushed_by_several_readers_are_delivered_once(live: Feed[str]) -
     assert heard == [(["one"], "change", sequence) for sequence in (12, 15, 17)]
 
 
+def test_a_subscription_waits_until_a_frame_covers_its_account(live: Feed[str]) -> None:
+    former = live.version
+    live.subscribe("two", "bob", None)
+    live.apply(ChangeFrame(0, 10, 11, [], former))
+    assert live.next_gaps(9) == []
+    live.apply(ChangeFrame(0, 11, 11, [], live.version))
+    assert [gap for gap, _ in queried(live)] == [Gap("bob", None)]
+
+
+def test_a_reader_that_missed_an_announcement_hides_no_change(live: Feed[str]) -> None:
+    """Its frame overtakes the other reader's, which then counts as a duplicate."""
+    former = live.version
+    live.subscribe("two", "bob", None)
+    live.apply(ChangeFrame(0, 10, 10, [], live.version))
+    live.resolve(queried(live), respond(10))
+    first = live.apply(ChangeFrame(0, 10, 12, [change(12)], former))
+    assert list(delivered(first)) == [(["one"], "change", 12)]
+    assert live.apply(ChangeFrame(0, 10, 12, [change(11, "bob"), change(12)], live.version)) == []
+    assert [gap for gap, _ in queried(live)] == [Gap("bob", 10)]
+
+
 def test_a_gap_is_backfilled(live: Feed[str]) -> None:
     assert live.apply(frame(20, 22, change(21))) == []
     gaps = queried(live)
@@ -162,6 +183,7 @@ def test_an_unknown_account_is_rejected_by_a_reader_that_has_read_the_whole_jour
     live: Feed[str],
 ) -> None:
     live.subscribe("two", "nobody", None)
+    live.apply(frame(10, 10))
     lagging = NotFound(0, 10, Missing.JOURNAL_END)
     assert live.resolve(queried(live), lagging) == []
     rejected = live.resolve(queried(live), ChangesResponse(0, 10, 1, [None]))
@@ -181,8 +203,8 @@ def test_a_client_that_lost_its_account_in_a_lost_frame_is_rejected(live: Feed[s
 def test_a_client_that_subscribes_after_a_query_is_not_rejected_by_its_response() -> None:
     """The client may have seen the account opened in the meantime."""
     feed: Feed[str] = Feed(0, lambda _: None)
-    feed.apply(frame(10, 10))
     feed.subscribe("early", "ann", None)
+    feed.apply(frame(10, 10))
     gaps = queried(feed)
     feed.subscribe("opener", "ann", None)
     rejected = feed.resolve(gaps, ChangesResponse(0, 10, 1, [None]))

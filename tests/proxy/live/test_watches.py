@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from contracts.cursors import EventCursor
-from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_TIMEOUT_MS
+from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_INTERVAL_MS, LISTEN_TIMEOUT_MS
 from contracts.messages.commands import OpenAccount, Transfer
-from contracts.messages.frames import CHANGE_FRAME
+from contracts.messages.frames import ANNOUNCEMENT, CHANGE_FRAME
 from contracts.messages.queries import Query, Response
-from contracts.subjects import change_subject
+from contracts.subjects import change_subject, listen_subject, watched_subject
 from infra.runtime.process import until_closed
 from proxy.access.callers import Callers
 from proxy.access.identity import UNRESTRICTED, Identity, Scope, identify
@@ -54,7 +54,7 @@ class Watcher:
 
 @asynccontextmanager
 async def watches(world: Services, gateway: Gateway) -> AsyncIterator[Watches]:
-    made = Watches(world.proxy_connection, world.slots, gateway.query_partition)
+    made = Watches(world.proxy_connection, gateway.proxy_id, world.slots, gateway.query_partition)
     async with running(made.run()):
         yield made
 
@@ -70,14 +70,18 @@ def accounts_in(world: Services, partition: int, number: int) -> list[str]:
     return list(islice((n for n in names if world.slots.partition_of(n) == partition), number))
 
 
-async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: Services) -> None:
+async def test_changes_are_pushed_only_for_accounts_that_are_watched(world: Services) -> None:
     """The proxy stops listening when the last client has left."""
     heard: list[bytes] = []
     async with world.gateway() as gateway, world.reader(), world.writer():
         pairs = [accounts_in(world, partition, 2) for partition in (0, 1)]
         await submit(gateway, *(OpenAccount(each, "USD", 100) for pair in pairs for each in pair))
         for partition in (0, 1):
-            await world.server.connect().subscribe(change_subject(partition), heard.append)
+            for subject in (
+                change_subject(partition),
+                watched_subject(partition, gateway.proxy_id),
+            ):
+                await world.server.connect().subscribe(subject, heard.append)
         async with watches(world, gateway) as made:
             watcher = Watcher()
             watched = pairs[0][1]
@@ -91,7 +95,33 @@ async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: Ser
     frames = [CHANGE_FRAME.decode(data) for data in heard]
     assert {frame.partition for frame in frames} == {0}
     pushed = [(each.account_id, each.transaction_id) for frame in frames for each in frame.changes]
-    assert pushed == [(account_id, "t1") for account_id in pairs[0]]
+    assert pushed == [(watched, "t1")]
+
+
+async def test_a_further_account_does_not_wait_for_a_heartbeat(world: Services) -> None:
+    ids = accounts_in(world, 0, 3)
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await submit(gateway, *map(opening, ids))
+        async with watches(world, gateway) as made, asyncio.timeout(LISTEN_INTERVAL_MS / 2_000):
+            for account_id in ids:
+                watcher = Watcher()
+                made.watch(watcher, account_id, None)
+                await watcher.until(bool)
+
+
+async def test_a_proxy_that_listens_again_reuses_no_version(world: Services) -> None:
+    """Otherwise frames for its former accounts would seem to cover the new ones."""
+    heard: list[bytes] = []
+    await world.server.connect().subscribe(listen_subject(0), heard.append)
+    async with world.gateway() as gateway, watches(world, gateway) as made:
+        for account_id in accounts_in(world, 0, 2):
+            watcher = Watcher()
+            made.watch(watcher, account_id, None)
+            await asyncio.sleep(LISTEN_INTERVAL_MS / 2_000)
+            made.unwatch(watcher, account_id)
+            await asyncio.sleep(LISTEN_INTERVAL_MS / 1_000)
+    first, second = map(ANNOUNCEMENT.decode, heard)
+    assert first.version < second.version
 
 
 async def test_one_caller_watches_at_most_its_share(world: Services) -> None:
@@ -188,7 +218,7 @@ async def test_a_partition_without_a_reader_blocks_no_other(world: Services) -> 
                 raise Problem(QUERY_TIMEOUT)
             return await gateway.query_partition(partition, query)
 
-        made = Watches(world.proxy_connection, world.slots, query_partition)
+        made = Watches(world.proxy_connection, gateway.proxy_id, world.slots, query_partition)
         async with running(made.run()):
             watcher = Watcher()
             made.watch(watcher, far, None)
@@ -209,7 +239,7 @@ async def test_a_busy_reader_is_not_queried_again_immediately(world: Services) -
             queries += 1
             raise Problem(QUERY_TIMEOUT)
 
-        made = Watches(world.proxy_connection, world.slots, reject)
+        made = Watches(world.proxy_connection, gateway.proxy_id, world.slots, reject)
         async with running(made.run()):
             made.watch(Watcher(), "ann", None)
             await asyncio.sleep(seconds)
