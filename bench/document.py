@@ -20,7 +20,7 @@ from bench.reports.comparison import (
     speed_plot,
     speed_text,
 )
-from bench.reports.estimates import PAIRS_HEAD, Pairs, pairs_row
+from bench.reports.estimates import LIVE_HEAD, PAIRS_HEAD, Pairs, pairs_row
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
@@ -139,6 +139,10 @@ def _contention(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     return {"contention": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}"}
 
 
+def _live(run: str, summaries: Sequence[Pairs]) -> dict[str, str]:
+    return {"live": f"{run}\n\n{markdown(LIVE_HEAD, map(pairs_row, summaries))}"}
+
+
 def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     return {
         "sharding": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}",
@@ -231,6 +235,7 @@ KINDS: Final = {
     "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),
     "contention": Kind(Cost, _contention, {}),
+    "live": Kind(Pairs, _live, {}),
     "sharding": Kind(Cost, _sharding, {}),
     "paired": Kind(Pairs, _paired, {}),
     "million": Kind(Layout, _million, {}),

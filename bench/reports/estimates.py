@@ -7,11 +7,12 @@ from statistics import fmean, geometric_mean, stdev
 from typing import Final
 
 PAIRS_HEAD: Final = ("workload", "baseline", "this release", "paired ratio")
+LIVE_HEAD: Final = ("watched", "without subscribers", "with them", "paired ratio")
 
 
 @dataclass(frozen=True)
 class Pairs:
-    """A figure of two releases, round by round."""
+    """A figure of two releases or setups, round by round."""
 
     title: str
     before: list[float]
