@@ -4,7 +4,9 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
+import msgspec
 import pytest
 
 from contracts.limits import ELECTION_MS_MAX, QUEUE_OUTAGE_MS_MAX
@@ -13,7 +15,7 @@ from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, NoResponseError
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 from writer.bootstrap import writer_status
 from writer.leadership.leadership import Leadership
-from writer.leadership.leases import LEASE_RENEWED_MS
+from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, LeaseMessage, Renewal
 
 pytestmark = pytest.mark.virtual_time
 
@@ -79,6 +81,26 @@ async def test_a_dead_writers_partitions_are_taken_over(wallet: WriterCluster) -
         wallet.connections["a"].die()
         wallet.running.pop("a")
         await wallet.until(lambda: wallet.load()["b"] == len(ALL))
+
+
+async def test_another_groups_renewals_expire_leases_but_otherwise_recompute_no_assignment(
+    wallet: WriterCluster,
+) -> None:
+    async def renew(writer_id: str) -> None:
+        message = LeaseMessage(writer_id, Renewal(ready=frozenset([PARTITIONS]), leads={}))
+        await wallet.client.publish(RENEWAL_SUBJECT, msgspec.json.encode(message))
+        await asyncio.sleep(0.005)
+
+    async with wallet.writer("a") as writers:
+        await wallet.until_even()
+        leases = writers.election.leases
+        await renew("dying")
+        renewal_count = LEASE_MS // 5 + 1
+        with patch.object(leases, "assigned", wraps=leases.assigned) as counted:
+            for _ in range(renewal_count):
+                await renew("living")
+        assert leases.live.keys() == {"a", "living"}
+        assert counted.call_count < renewal_count / 5
 
 
 async def test_no_partition_is_handed_to_a_dead_writer(wallet: WriterCluster) -> None:
