@@ -118,7 +118,7 @@ class Inboxes:
         self._owed = defaultdict(list)
         outgoing: list[Outgoing] = []
         for sender, offsets in owed.items():
-            first_owed = min(offsets)
+            first_owed = max(min(offsets), 0)  # a forged offset may be negative
             if first_owed < self.next_offset(sender):  # some owed credit has an outcome
                 outgoing += self._acknowledge(sender, first_owed, sequence)
         return outgoing
