@@ -4,6 +4,8 @@ The example in each docstring runs as a test. Integer sums wrap around at 64 bit
 if its final value fits, even when an interim value does not.
 """
 
+from collections.abc import Iterable
+from itertools import accumulate, pairwise
 from typing import Any, Final
 
 import numpy as np
@@ -48,6 +50,26 @@ def run_starts(values: NDArray[np.integer]) -> NDArray[np.intp]:
     is_start = np.ones(len(values), np.bool_)
     is_start[1:] = values[1:] != values[:-1]
     return np.flatnonzero(is_start)
+
+
+def slices_of(lengths: Iterable[int]) -> list[slice]:
+    """Return the slices that cut a sequence into consecutive parts of these lengths.
+
+    >>> ["annbocy"[part] for part in slices_of([3, 2, 2])]
+    ['ann', 'bo', 'cy']
+    """
+    bounds = accumulate(lengths, initial=0)
+    return [slice(start, stop) for start, stop in pairwise(bounds)]
+
+
+def starts_of(lengths: Numbers) -> Numbers:
+    """Return where each of consecutive parts of these lengths starts.
+
+    >>> starts_of(np.array([3, 2, 2])).tolist()
+    [0, 3, 5]
+    """
+    starts: Numbers = lengths.cumsum() - lengths
+    return starts
 
 
 def zero_unless(is_kept: Mask, values: Numbers) -> Numbers:

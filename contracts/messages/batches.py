@@ -24,9 +24,10 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import numpy as np
 from msgspec import Meta
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers, distinct
+from contracts.arrays import Mask, Numbers, slices_of, starts_of
 from contracts.identifiers import has_id_characters
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.commands import Caller, Currency, Id, Memo, Transfer
@@ -142,10 +143,7 @@ class InvalidBatchError(Exception):
 
 def columns_of(transfers: TransferBatch) -> Columns:
     """Validate a batch and return its columns. Raise InvalidBatchError."""
-    _check_column_sizes(transfers)
-    if not transfers.currency.isascii():
-        raise InvalidBatchError("a currency that is not ASCII")
-
+    check_shape(transfers)
     account_ids = accounts_of(transfers)
     payers = np.frombuffer(transfers.payers, ACCOUNT_INDEX_DTYPE).astype(np.int64)
     payees = np.frombuffer(transfers.payees, ACCOUNT_INDEX_DTYPE).astype(np.int64)
@@ -161,8 +159,10 @@ def columns_of(transfers: TransferBatch) -> Columns:
     return Columns(account_ids, payers, payees, amounts_minor, transaction_ids)
 
 
-def _check_column_sizes(transfers: TransferBatch) -> None:
-    """Raise InvalidBatchError unless each column has one entry for each transfer."""
+def check_shape(transfers: TransferBatch) -> None:
+    """Run the checks of `columns_of` that read no column's content. Raise InvalidBatchError."""
+    if not transfers.currency.isascii():
+        raise InvalidBatchError("a currency that is not ASCII")
     count = transfers.count
     sizes = [
         len(transfers.payers),
@@ -178,13 +178,13 @@ def _check_column_sizes(transfers: TransferBatch) -> None:
         raise InvalidBatchError("columns of different length")
 
 
-def accounts_of(transfers: TransferBatch) -> Texts:
-    """Return the account ids of a batch. Raise InvalidBatchError."""
+def accounts_of(transfers: TransferBatch, batch_count: int = 1) -> Texts:
+    """Return the account ids of a batch, or of `concatenated` ones. Raise InvalidBatchError."""
     text = transfers.account_ids
     # With a space appended, each id ends at a space. `_ids_in` rejects what is not ASCII.
     characters = np.frombuffer(text.encode("ascii", "replace") + b" ", np.uint8)
     (space_offsets,) = (characters == _SPACE).nonzero()
-    if len(space_offsets) > 2 * BATCH_FRAME_TRANSFERS_MAX:
+    if len(space_offsets) > 2 * BATCH_FRAME_TRANSFERS_MAX * batch_count:
         raise InvalidBatchError("more accounts than transfers can have")
     # Id n follows n spaces, so without the spaces it ends n characters earlier.
     ends = space_offsets - np.arange(len(space_offsets))
@@ -244,27 +244,125 @@ def used_accounts(payers: Numbers, payees: Numbers, account_count: int) -> UsedA
     )
 
 
-def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> TransferBatch:
-    """Return a batch of the transfers in these rows, with only their accounts and no caller."""
-    used = used_accounts(columns.payers[rows], columns.payees[rows], len(columns.account_ids))
-    transaction_ids = columns.transaction_ids.take(rows)
-    id_ends = np.cumsum(np.char.str_len(transaction_ids), dtype=ID_END_DTYPE)
+def subsets_of(
+    transfers: TransferBatch, columns: Columns, rows: Numbers, counts: list[int]
+) -> list[TransferBatch]:
+    """Return batches of the transfers in these rows, each with only its accounts and no caller.
+
+    The first batch has the first `counts[0]` of the rows, and so on. No count may be 0.
+    """
+    # A call of NumPy costs as much as hundreds of rows, so each column is built once and then cut.
+    row_counts = np.array(counts)
+    account_texts, payers, payees = _accounts_of_subsets(columns, rows, row_counts)
+    id_texts, id_ends = _ids_of_subsets(columns.transaction_ids.take(rows), row_counts)
+    amounts_minor = columns.amounts_minor[rows].astype(AMOUNT_DTYPE)
     memos: tuple[str, ...] = ()
     if transfers.memos:
         memos = tuple(map(transfers.memos.__getitem__, rows.tolist()))
-    return TransferBatch(
-        sender_id=transfers.sender_id,
-        first_number=transfers.first_number,
-        caller=None,
-        currency=transfers.currency,
-        account_ids=_joined_by_spaces(columns.account_ids.take(used.old_indexes)),
-        payers=used.payers,
-        payees=used.payees,
-        amounts_minor=columns.amounts_minor[rows].astype(AMOUNT_DTYPE).tobytes(),
-        transaction_ids=_without_padding(transaction_ids).decode(),
-        id_ends=id_ends.tobytes(),
-        memos=memos,
+    parts = slices_of(counts)
+    return [
+        TransferBatch(
+            sender_id=transfers.sender_id,
+            first_number=transfers.first_number,
+            caller=None,
+            currency=transfers.currency,
+            account_ids=account_text,
+            payers=payers[part].tobytes(),
+            payees=payees[part].tobytes(),
+            amounts_minor=amounts_minor[part].tobytes(),
+            transaction_ids=id_text,
+            id_ends=id_ends[part].tobytes(),
+            memos=memos[part],
+        )
+        for part, account_text, id_text in zip(parts, account_texts, id_texts, strict=True)
+    ]
+
+
+def _accounts_of_subsets(
+    columns: Columns, rows: Numbers, row_counts: Numbers
+) -> tuple[list[str], NDArray[np.uint32], NDArray[np.uint32]]:
+    """Return each subset's `account_ids`, and the index in them of each row's payer and payee."""
+    # Pack each pair (subset, old index) into one integer. In ascending order, the distinct pairs
+    # are the accounts of the first subset, then those of the second, and so on.
+    account_count = len(columns.account_ids)
+    subset_of_row = np.arange(len(row_counts)).repeat(row_counts)
+    sides = np.stack([columns.payers[rows], columns.payees[rows]])
+    pairs, positions = np.unique(subset_of_row * account_count + sides, return_inverse=True)
+    subset_of_account, old_indexes = np.divmod(pairs, account_count)
+
+    # Each subset counts its indexes from its own first account.
+    first_positions = starts_of(np.bincount(subset_of_account))
+    new_indexes = positions.reshape(sides.shape) - first_positions[subset_of_row]
+    payers, payees = new_indexes.astype(ACCOUNT_INDEX_DTYPE)
+
+    account_ids = columns.account_ids.take(old_indexes)
+    text = _joined_by_spaces(account_ids)
+    lengths_with_space = np.char.str_len(account_ids) + 1
+    text_lengths = np.add.reduceat(lengths_with_space, first_positions)  # a sum per subset
+    texts = [text[part.start : part.stop - 1] for part in slices_of(text_lengths.tolist())]
+    return texts, payers, payees
+
+
+def _ids_of_subsets(ids: Texts, row_counts: Numbers) -> tuple[list[str], NDArray[np.uint32]]:
+    """Return each subset's `transaction_ids`, and the offset in them at which each id ends.
+
+    >>> texts, ends = _ids_of_subsets(np.array([b"ann", b"bo", b"cy"]), np.array([1, 2]))
+    >>> texts, ends.tolist()
+    (['ann', 'bocy'], [3, 2, 4])
+    """
+    text = _without_padding(ids).decode()
+    lengths = np.char.str_len(ids)
+    text_lengths = np.add.reduceat(lengths, starts_of(row_counts))  # a sum per subset
+    ends = lengths.cumsum() - starts_of(text_lengths).repeat(row_counts)
+    return [text[part] for part in slices_of(text_lengths.tolist())], ends.astype(ID_END_DTYPE)
+
+
+def concatenated(batches: Sequence[TransferBatch]) -> TransferBatch:
+    """Return batches as one, in the first one's currency and without memos.
+
+    Each must have passed `check_shape`. The result may list an account several times. If it passes
+    `columns_of`, so does each batch. Raise InvalidBatchError if one reaches into its neighbour.
+    """
+    if len(batches) == 1:
+        return replace(batches[0], memos=())
+    account_counts = [batch.account_ids.count(" ") + 1 for batch in batches]
+    payers = joined_indexes([batch.payers for batch in batches], account_counts)
+    payees = joined_indexes([batch.payees for batch in batches], account_counts)
+
+    counts = np.array([batch.count for batch in batches])
+    text_lengths = np.array([len(batch.transaction_ids) for batch in batches])
+    own_ends = np.frombuffer(b"".join([batch.id_ends for batch in batches]), ID_END_DTYPE)
+    last_rows = counts.cumsum() - 1
+    if (own_ends[last_rows] != text_lengths).any():
+        raise InvalidBatchError("ids that don't end with their text")
+    id_ends = own_ends + starts_of(text_lengths).repeat(counts)
+    return replace(
+        batches[0],
+        account_ids=" ".join([batch.account_ids for batch in batches]),
+        payers=payers.astype(ACCOUNT_INDEX_DTYPE).tobytes(),
+        payees=payees.astype(ACCOUNT_INDEX_DTYPE).tobytes(),
+        amounts_minor=b"".join([batch.amounts_minor for batch in batches]),
+        transaction_ids="".join([batch.transaction_ids for batch in batches]),
+        id_ends=id_ends.astype(ID_END_DTYPE).tobytes(),
+        memos=(),
     )
+
+
+def joined_indexes(columns: list[bytes], account_counts: list[int]) -> Numbers:
+    """Return several batches' payers or payees as indexes into all their accounts, in order.
+
+    Raise InvalidBatchError if an index is beyond the accounts of its own batch.
+
+    >>> column = np.array([1, 0], ACCOUNT_INDEX_DTYPE).tobytes()
+    >>> joined_indexes([column, column], account_counts=[3, 2]).tolist()
+    [1, 0, 4, 3]
+    """
+    indexes = np.frombuffer(b"".join(columns), ACCOUNT_INDEX_DTYPE)
+    row_counts = np.array([len(column) // _INDEX_BYTES for column in columns])
+    limits = np.array(account_counts)
+    if (indexes >= limits.repeat(row_counts)).any():
+        raise InvalidBatchError("an account index that is out of range")
+    return starts_of(limits).repeat(row_counts) + indexes
 
 
 def _joined_by_spaces(ids: Texts) -> str:
@@ -398,12 +496,13 @@ def sent_ranges(outcomes: Outcomes) -> list[SentRange]:
     codes = np.frombuffer(outcomes.codes, np.uint8)
     sent_rows = np.flatnonzero(codes == SENT)
     receivers = np.frombuffer(outcomes.receivers, RECEIVER_DTYPE)  # one for each of `sent_rows`
-    distinct_receivers = distinct(receivers).tolist()
+    rows_by_receiver = sent_rows[receivers.argsort(kind="stable")]
+    counts = np.bincount(receivers)
+    distinct_receivers = np.flatnonzero(counts)
+    row_lists = [rows_by_receiver[part] for part in slices_of(counts[distinct_receivers].tolist())]
     first_offsets = np.frombuffer(outcomes.first_offsets, OFFSET_DTYPE).tolist()
-    return [
-        SentRange(receiver, first_offset, sent_rows[receivers == receiver])
-        for receiver, first_offset in zip(distinct_receivers, first_offsets, strict=True)
-    ]
+    ranges = zip(distinct_receivers.tolist(), first_offsets, row_lists, strict=True)
+    return [SentRange(receiver, first_offset, rows) for receiver, first_offset, rows in ranges]
 
 
 class ReceivedRange(StrictStruct, frozen=True):
@@ -428,6 +527,29 @@ class ReceivedRange(StrictStruct, frozen=True):
                 yield CreditApplied(*content, self.sender, offset, memo)
             else:
                 yield CreditRejected(*content, self.sender, offset, Rejection(code), memo)
+
+
+class CreditColumns(NamedTuple):
+    """The decided credits of several ranges, in order."""
+
+    payee_numbers: Numbers
+    amounts_minor: Numbers
+    is_applied: Mask
+
+
+def credit_columns(ranges: Sequence[ReceivedRange]) -> CreditColumns:
+    """Return the credits of ranges as one set of columns. Raise InvalidBatchError."""
+    accounts = [received.outcomes.accounts for received in ranges]
+    account_counts = [len(column) // ACCOUNT_NUMBER_DTYPE.itemsize for column in accounts]
+    numbers = np.frombuffer(b"".join(accounts), ACCOUNT_NUMBER_DTYPE)
+    payees = joined_indexes([received.transfers.payees for received in ranges], account_counts)
+    amounts = [received.transfers.amounts_minor for received in ranges]
+    codes = [received.outcomes.codes or bytes(received.transfers.count) for received in ranges]
+    return CreditColumns(
+        payee_numbers=numbers[payees].astype(np.int64),
+        amounts_minor=np.frombuffer(b"".join(amounts), AMOUNT_DTYPE),
+        is_applied=np.frombuffer(b"".join(codes), np.uint8) == COMPLETED,
+    )
 
 
 def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:

@@ -23,7 +23,6 @@ from contracts.identifiers import IdempotencyKey
 from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import (
     ACCOUNT_INDEX_DTYPE,
-    ACCOUNT_NUMBER_DTYPE,
     AMOUNT_DTYPE,
     CODE_COUNT,
     COMPLETED,
@@ -33,11 +32,12 @@ from contracts.messages.batches import (
     NO_ACCOUNT,
     RECEIVER_DTYPE,
     SENT,
-    ReceivedRange,
     Texts,
     TransferBatch,
     accounts_of,
     codes_of,
+    concatenated,
+    credit_columns,
     memos_of,
     texts_in,
 )
@@ -532,16 +532,13 @@ class ReceivedRows(ColumnarRows):
         """Take the posted balances of all accounts before the batch, by account number."""
         ranges = received.ranges
         batches = [part.transfers for part in ranges]
-        codes = np.concatenate([codes_of(part.transfers, part.outcomes) for part in ranges])
-        is_applied = codes == COMPLETED
+        payee_numbers, amounts, is_applied = credit_columns(ranges)
         super().__init__(received, batches, has_row=is_applied, is_posted=is_applied)
         self._batches = [_without_memos(batch) for batch in batches]
 
         # One value per credit:
-        payees_by_range = [_payee_numbers(part) for part in ranges]
-        self._payee_numbers: Numbers = np.concatenate(payees_by_range, dtype=np.int64)
-        encoded_amounts = b"".join(batch.amounts_minor for batch in batches)
-        self._amounts = np.frombuffer(encoded_amounts, AMOUNT_DTYPE)
+        self._payee_numbers = payee_numbers
+        self._amounts = amounts
         self._balances_before = balances_of(self._payee_numbers, posted_minor)
         """The payee's posted balance before the whole frame."""
 
@@ -585,17 +582,17 @@ class ReceivedRows(ColumnarRows):
     def _columns(self) -> _NamedColumns:
         # The payers are in other partitions, so a row has their ids, but no number or balance.
         count = len(self._payee_numbers)
-        payer_ids = [accounts_of(batch).take(_payer_indexes(batch)) for batch in self._batches]
-        transaction_ids = [_transaction_ids(batch) for batch in self._batches]
+        joined = concatenated(self._batches)
+        account_ids = accounts_of(joined, len(self._batches))
         return {
             "payer": np.full(count, NO_ACCOUNT, np.int8),
             "payee": self._payee_numbers,
-            "transaction_id": np.concatenate(transaction_ids),
+            "transaction_id": _transaction_ids(joined),
             "memo": self._memos.for_table(),
             "amount_minor": self._amounts,
             "payer_balance_minor": np.zeros(count, np.int8),
             "payee_balance_minor": self._balances_after(),
-            "remote_id": np.concatenate(payer_ids),
+            "remote_id": account_ids.take(_payer_indexes(joined)),
         }
 
 
@@ -649,11 +646,6 @@ def _payer_indexes(batch: TransferBatch) -> NDArray[np.uint32]:
 
 def _payee_indexes(batch: TransferBatch) -> NDArray[np.uint32]:
     return np.frombuffer(batch.payees, ACCOUNT_INDEX_DTYPE)
-
-
-def _payee_numbers(received: ReceivedRange) -> NDArray[np.int32]:
-    account_numbers = np.frombuffer(received.outcomes.accounts, ACCOUNT_NUMBER_DTYPE)
-    return account_numbers.take(_payee_indexes(received.transfers))
 
 
 def _transaction_ids(batch: TransferBatch) -> Texts:

@@ -23,7 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers, distinct, repeats
+from contracts.arrays import Mask, Numbers, distinct, repeats, slices_of
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import (
     ACCOUNT_NUMBER_DTYPE,
@@ -47,7 +47,7 @@ from contracts.messages.batches import (
     commands_of,
     numbers_of,
     sent_ranges,
-    subset_of,
+    subsets_of,
 )
 from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferSent
@@ -94,7 +94,7 @@ class Batch(NamedTuple):
 
     def take(self, rows: Numbers) -> "Batch":
         """Return a batch of the transfers in these rows, with only their accounts."""
-        transfers = subset_of(self.transfers, self.columns, rows)
+        (transfers,) = subsets_of(self.transfers, self.columns, rows, [len(rows)])
         # The accounts that the subset keeps, in the order in which it lists them.
         kept_indexes = np.union1d(self.columns.payers[rows], self.columns.payees[rows])
         return self._replace(
@@ -225,7 +225,7 @@ def _can_be_decided_whole(partition: Partition, batch: Batch, is_remote: Mask) -
     locks = partition.layer.reservations.locks
     if locks and np.isin(batch.numbers, list(locks)).any():
         return False
-    if lists_an_account_twice(batch.numbers):
+    if _lists_an_account_twice(batch.numbers):
         return False
     if is_remote[payers].any():
         return False
@@ -525,25 +525,36 @@ def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes
     sequences = batch.first_sequence + rows
     partition.outcomes.insert_batch(batch.records.take(rows), sequences, codes[rows])
 
-    ranges = [_outbox_range(batch, sent) for sent in sent_ranges(outcomes)]
+    ranges = _outbox_ranges(batch, sent_ranges(outcomes))
+    caller = caller_name(batch.transfers)
     for outbox_range in ranges:
-        partition.outboxes.append(outbox_range, caller_name(batch.transfers))
+        partition.outboxes.append(outbox_range, caller)
     return ranges
 
 
-def _outbox_range(batch: Batch, sent: SentRange) -> Range:
-    """Return the outbox's entry for the transfers that a stored batch sent to one receiver."""
-    payer_numbers = batch.numbers[batch.columns.payers[sent.rows]]
-    sequences = batch.first_sequence + sent.rows
-    return Range(
-        receiver=sent.receiver,
-        first_offset=sent.first_offset,
-        transfers=subset_of(batch.transfers, batch.columns, sent.rows),
-        payer_column=payer_numbers.tobytes(),
-        sequence_column=sequences.tobytes(),
-        record_column=batch.records.take(sent.rows).tobytes(),
-        at_ms=batch.at_ms,
-    )
+def _outbox_ranges(batch: Batch, all_sent: list[SentRange]) -> list[Range]:
+    """Return an outbox's entry for the transfers that a stored batch sent to each receiver."""
+    if not all_sent:
+        return []
+    # Order each column by receiver once, so that every entry is a slice of it.
+    rows = np.concatenate([sent.rows for sent in all_sent])
+    counts = [len(sent.rows) for sent in all_sent]
+    subsets = subsets_of(batch.transfers, batch.columns, rows, counts)
+    payer_numbers = batch.numbers[batch.columns.payers[rows]]
+    sequences = batch.first_sequence + rows
+    records = batch.records.take(rows)
+    return [
+        Range(
+            receiver=sent.receiver,
+            first_offset=sent.first_offset,
+            transfers=transfers,
+            payer_column=payer_numbers[part].tobytes(),
+            sequence_column=sequences[part].tobytes(),
+            record_column=records[part].tobytes(),
+            at_ms=batch.at_ms,
+        )
+        for sent, transfers, part in zip(all_sent, subsets, slices_of(counts), strict=True)
+    ]
 
 
 # --- replaying ---
@@ -578,14 +589,14 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
 # --- operations on columns ---
 
 
-def lists_an_account_twice(numbers: Numbers) -> bool:
+def _lists_an_account_twice(numbers: Numbers) -> bool:
     """Return whether two of a batch's accounts have the same number, as only in a forged batch.
 
     Sums by index would then understate what the account pays and receives.
 
-    >>> lists_an_account_twice(np.array([7, NO_ACCOUNT, NO_ACCOUNT]))
+    >>> _lists_an_account_twice(np.array([7, NO_ACCOUNT, NO_ACCOUNT]))
     False
-    >>> lists_an_account_twice(np.array([7, 3, 7]))
+    >>> _lists_an_account_twice(np.array([7, 3, 7]))
     True
     """
     return len(repeats(numbers[numbers != NO_ACCOUNT])) > 0
@@ -606,7 +617,7 @@ def encoded_codes(codes: Codes) -> bytes:
     >>> encoded_codes(np.array([COMPLETED, COMPLETED, COMPLETED], np.uint8))
     b''
     """
-    return codes.tobytes() if codes.any() else b""
+    return codes.tobytes() if np.count_nonzero(codes) else b""
 
 
 def _occur_once(values: NDArray[np.integer]) -> Mask:

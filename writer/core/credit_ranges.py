@@ -4,112 +4,136 @@ A range is the part of a batch that one partition sent to this one. As in `batch
 that succeed in any order are posted all at once, and the ordinary rules decide the others one by
 one. Unlike a debit, a credit never waits, so none is deferred.
 
-Arrays have one row per credit, or one per account of the range. The column `payees` holds indexes
-into the latter. The range lists its payers too, but they are in the sender's partition.
+With many partitions, ranges are short, and a call of NumPy costs more than a range's rows. So the
+consecutive ranges of one currency are handled together, with the same outcomes as one at a time.
+
+Arrays have one row per credit of those ranges, or one per account that they list. The column
+`payees` holds indexes into the latter. A range lists its payers too, but they are in the sender's
+partition. Several ranges may list the same account.
 """
 
+from collections.abc import Sequence
+from itertools import chain, groupby, repeat
 from typing import Final
 
 import numpy as np
 
-from contracts.arrays import Mask, Numbers, distinct, sums_by_account
+from contracts.arrays import Mask, Numbers, slices_of, sums_by_account
 from contracts.messages.batches import (
-    ACCOUNT_INDEX_DTYPE,
     ACCOUNT_NUMBER_DTYPE,
     AMOUNT_DTYPE,
     COMPLETED,
     NO_ACCOUNT,
     Codes,
-    Columns,
     Outcomes,
     ReceivedRange,
-    codes_of,
-    commands_of,
-    numbers_of,
+    credit_columns,
+    joined_indexes,
 )
 from contracts.messages.events import CreditApplied
 from contracts.messages.frames import ReceivedBatch
 from contracts.messages.steps import CreditRange
 from contracts.postings import OUTBOX_MOVES
 from contracts.rejections import Rejection
-from writer.core.batches import encoded_codes, lists_an_account_twice, may_overflow
+from writer.core.batches import encoded_codes, may_overflow
 from writer.core.partition import Partition
 
 _RECEIVE: Final = OUTBOX_MOVES[CreditApplied]
 
 
-def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> ReceivedRange | None:
-    """Decide and apply a range of credits. Return None unless it starts at the next offset."""
-    # Even a duplicate is acknowledged, because the first acknowledgement may have been lost.
-    partition.inboxes.owe(credits_.sender, credits_.first_offset)
-    if credits_.first_offset != partition.inboxes.next_offset(credits_.sender):
-        return None
-    transfers = credits_.transfers
-    payees = columns.payees
-    accounts = partition.accounts
-    numbers = _payee_numbers(partition, columns)  # per account
+def receive(partition: Partition, ranges: Sequence[CreditRange]) -> list[ReceivedRange]:
+    """Decide and apply valid ranges. Skip any that doesn't start at its sender's next offset."""
+    inboxes = partition.inboxes
+    next_offsets = {credits_.sender: inboxes.next_offset(credits_.sender) for credits_ in ranges}
+    in_order = []
+    for credits_ in ranges:
+        # Even a duplicate is acknowledged, because the first acknowledgement may have been lost.
+        inboxes.owe(credits_.sender, credits_.first_offset)
+        if credits_.first_offset == next_offsets[credits_.sender]:
+            next_offsets[credits_.sender] += credits_.transfers.count
+            in_order.append(credits_)
 
-    # Post all at once the credits of the payees that can take everything that the range brings.
-    is_safe = _can_receive_all(partition, columns, numbers, transfers.currency)  # per account
-    is_independent = is_safe[payees]
-    safe_payees = numbers[payees[is_independent]]
-    accounts.post_moves(_RECEIVE, safe_payees, columns.amounts_minor[is_independent])
-
-    # Decide and post the other credits in order.
-    codes = np.full(len(payees), COMPLETED, np.uint8)
-    rows = np.flatnonzero(~is_independent).tolist()
-    if rows:
-        checks = partition.layer.checks
-        for row, credit in zip(rows, commands_of(transfers, columns, rows), strict=True):
-            reason = checks.credit(credit.to_account_id, credit.currency, credit.amount_minor)
-            if reason is None:
-                accounts.post_move(_RECEIVE, numbers.item(payees[row]), credit.amount_minor)
-            else:
-                codes[row] = reason
-
-    outcomes = Outcomes(
-        codes=encoded_codes(codes), accounts=numbers.astype(ACCOUNT_NUMBER_DTYPE).tobytes()
-    )
-    received = ReceivedRange(credits_.sender, credits_.first_offset, transfers, outcomes)
-    _advance_inbox(partition, received, codes)
-    return received
+    all_received = []
+    for currency, same_currency in groupby(in_order, _currency_of):
+        all_received += _decide_ranges(partition, list(same_currency), currency)
+    for received in all_received:
+        _advance_inbox(partition, received)
+    return all_received
 
 
 def replay(partition: Partition, frame: ReceivedBatch) -> None:
     """Apply ranges of credits that were decided."""
+    for _, same_currency in groupby(frame.ranges, _currency_of):
+        numbers, amounts_minor, is_applied = credit_columns(list(same_currency))
+        partition.accounts.post_moves(_RECEIVE, numbers[is_applied], amounts_minor[is_applied])
     for received in frame.ranges:
-        transfers = received.transfers
-        numbers = numbers_of(received.outcomes)  # per account
-        codes = codes_of(transfers, received.outcomes)
-        payees = np.frombuffer(transfers.payees, ACCOUNT_INDEX_DTYPE)
-        amounts_minor = np.frombuffer(transfers.amounts_minor, AMOUNT_DTYPE)
-
-        is_applied = codes == COMPLETED
-        credited_payees = numbers[payees[is_applied]]
-        partition.accounts.post_moves(_RECEIVE, credited_payees, amounts_minor[is_applied])
-        _advance_inbox(partition, received, codes)
+        _advance_inbox(partition, received)
 
 
-def _payee_numbers(partition: Partition, columns: Columns) -> Numbers:
-    """Return, per account, its number if it is a payee that was opened here, else NO_ACCOUNT."""
-    numbers_by_id = partition.accounts.numbers
-    payee_indexes = distinct(columns.payees)
-    payee_ids = columns.account_ids[payee_indexes].tolist()
-    numbers = np.full(len(columns.account_ids), NO_ACCOUNT)
-    numbers[payee_indexes] = [
-        numbers_by_id.get(payee_id.decode(), NO_ACCOUNT) for payee_id in payee_ids
-    ]
-    return numbers
+def _currency_of(credits_: CreditRange | ReceivedRange) -> str:
+    return credits_.transfers.currency
+
+
+def _decide_ranges(
+    partition: Partition, ranges: list[CreditRange], currency: str
+) -> list[ReceivedRange]:
+    """Decide and post the credits of ranges, and return each range with its own outcomes."""
+    batches = [credits_.transfers for credits_ in ranges]
+    id_lists = [batch.account_ids.split(" ") for batch in batches]
+    account_counts = [len(ids) for ids in id_lists]
+    account_ids = list(chain.from_iterable(id_lists))
+    payees = joined_indexes([batch.payees for batch in batches], account_counts)
+    payee_ids = [account_ids[index] for index in payees.tolist()]
+    amounts = b"".join([batch.amounts_minor for batch in batches])
+    payee_numbers, codes = _decide_credits(
+        partition, payee_ids, np.frombuffer(amounts, AMOUNT_DTYPE), currency
+    )
+
+    numbers = np.full(len(account_ids), NO_ACCOUNT, ACCOUNT_NUMBER_DTYPE)  # per account
+    numbers[payees] = payee_numbers
+    row_slices = slices_of(batch.count for batch in batches)
+    all_received = []
+    for credits_, rows, indexes in zip(ranges, row_slices, slices_of(account_counts), strict=True):
+        outcomes = Outcomes(codes=encoded_codes(codes[rows]), accounts=numbers[indexes].tobytes())
+        all_received.append(
+            ReceivedRange(credits_.sender, credits_.first_offset, credits_.transfers, outcomes)
+        )
+    return all_received
+
+
+def _decide_credits(
+    partition: Partition, payee_ids: list[str], amounts_minor: Numbers, currency: str
+) -> tuple[Numbers, Codes]:
+    """Decide and post credits. Return, per credit, its payee's number and its outcome code."""
+    accounts = partition.accounts
+    numbers = np.fromiter(map(accounts.numbers.get, payee_ids, repeat(NO_ACCOUNT)), np.int64)
+
+    # Post all at once the credits of the payees that can take everything that the ranges bring.
+    is_independent = _can_receive_all(partition, numbers, amounts_minor, currency)
+    accounts.post_moves(_RECEIVE, numbers[is_independent], amounts_minor[is_independent])
+
+    # Decide and post the other credits in order.
+    codes = np.full(len(numbers), COMPLETED, np.uint8)
+    for row in np.flatnonzero(~is_independent).tolist():
+        amount_minor = amounts_minor.item(row)
+        reason = partition.layer.checks.credit(payee_ids[row], currency, amount_minor)
+        if reason is None:
+            accounts.post_move(_RECEIVE, numbers.item(row), amount_minor)
+        else:
+            codes[row] = reason
+    return numbers, codes
 
 
 def _can_receive_all(
-    partition: Partition, columns: Columns, numbers: Numbers, currency: str
+    partition: Partition, payee_numbers: Numbers, amounts_minor: Numbers, currency: str
 ) -> Mask:
-    """Return, per account, whether it certainly passes the checks of all its credits."""
+    """Return, per credit, whether its payee certainly passes the checks of all its credits."""
+    if may_overflow(amounts_minor):
+        return np.zeros(len(payee_numbers), np.bool_)  # the sums below would be wrong
+    # List each payee once, so that its sum covers all ranges.
+    numbers, payees = np.unique(payee_numbers, return_inverse=True)
+    received_minor = sums_by_account(payees, amounts_minor, len(numbers))
     is_safe = np.zeros(len(numbers), np.bool_)
-    if may_overflow(columns.amounts_minor) or lists_an_account_twice(numbers):
-        return is_safe  # the sums below would be wrong
-    received_minor = sums_by_account(columns.payees, columns.amounts_minor, len(numbers))
     local = np.flatnonzero(numbers != NO_ACCOUNT)
     is_safe[local] = partition.layer.checks.certainly_fine(
         numbers[local],
@@ -118,15 +142,14 @@ def _can_receive_all(
         received_minor=received_minor[local],
         may_send=False,
     )
-    return is_safe
+    return is_safe[payees]
 
 
-def _advance_inbox(partition: Partition, received: ReceivedRange, codes: Codes) -> None:
+def _advance_inbox(partition: Partition, received: ReceivedRange) -> None:
     """Move the sender's inbox past a range, and note its rejections for the acknowledgement."""
-    rejected_rows = np.flatnonzero(codes)  # only COMPLETED is 0
-    offsets = (received.first_offset + rejected_rows).tolist()
-    reasons = map(Rejection, codes[rejected_rows].tolist())
-    rejections = zip(offsets, reasons, strict=True)
-    partition.inboxes.advance(received.sender, received.first_offset, len(codes), rejections)
+    count = received.transfers.count
+    codes = enumerate(received.outcomes.codes, received.first_offset)  # none if all were applied
+    rejections = [(offset, Rejection(code)) for offset, code in codes if code != COMPLETED]
+    partition.inboxes.advance(received.sender, received.first_offset, count, rejections)
     # Each credit is an event, and `Shortfalls` must know the sequence of the latest.
-    partition.layer.reservations.shortfalls.sequence += len(codes)
+    partition.layer.reservations.shortfalls.sequence += count

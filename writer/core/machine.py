@@ -26,9 +26,15 @@ from contracts.limits import (
     OUTBOX_TRANSFERS_MAX,
 )
 from contracts.messages import commands, steps
-from contracts.messages.batches import Columns, ReceivedRange, TransferBatch
+from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
-from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event, FormatRaised
+from contracts.messages.events import (
+    JOURNAL_FORMAT,
+    EpochOpened,
+    Event,
+    FormatRaised,
+    OutboxSettled,
+)
 from contracts.messages.frames import (
     DECIDED_BATCH,
     EVENT_FRAME,
@@ -127,7 +133,7 @@ class QueuedCredits(Struct, frozen=True):
 
     frame: StepFrame
     credits: CreditRange
-    columns: Columns
+    """Its columns are validated only when it joins a commit group."""
     size_bytes: int = 0
     """See `QueuedFrame`."""
 
@@ -215,6 +221,8 @@ class Machine:
         """The latest timestamp received. It needs no journaling: senders resend what is undecided,
         and whatever was decided is covered by the tip.
         """
+        self._is_settling = False
+        """Whether a run of settlements is open. End it before anything reads balances or keys."""
 
     def timestamp(self, now_ms: int = 0) -> int:
         """Read the hybrid logical clock, Unix ms. New events and outgoing steps carry this time."""
@@ -308,6 +316,8 @@ class Machine:
             self._evolve_due(draft, event)
         for queued in commit_group:
             self._decide_frame(draft, queued)
+        if self._is_settling:
+            self._end_settling()
 
         # Credits from other partitions are acknowledged once per commit group, not one by one.
         if isinstance(self.rules, Partition):
@@ -366,17 +376,14 @@ class Machine:
         )
 
     def decide_credits(self, commit_group: Sequence[QueuedCredits], now_ms: int) -> Decision:
-        """Decide ranges of credits, and chain their events to the tip.
+        """Decide valid ranges of credits, and chain their events to the tip.
 
         Together they are no larger than one batch may be.
         """
         partition = self.partition
-        ranges: list[ReceivedRange] = []
         for queued in commit_group:
             self._observed_ms = max(self._observed_ms, queued.frame.at_ms)
-            received = credit_ranges.receive(partition, queued.credits, queued.columns)
-            if received is not None:
-                ranges.append(received)
+        ranges = credit_ranges.receive(partition, [queued.credits for queued in commit_group])
         frame = ReceivedBatch(
             epoch=self.tip.epoch,
             first_sequence=self.tip.sequence + 1,
@@ -453,6 +460,8 @@ class Machine:
         if type(message) in _CONTROL_MESSAGES:
             self._decide_control(draft, message)
             return None
+        if self._is_settling:
+            self._end_settling()
         # Closing a timestamp is harmless at any time, and may itself have advanced the clock.
         if draft.at_ms > envelope.deadline_ms and type(message) is not CloseTimestamp:
             return None  # dropped: its client may have been told that it will never execute
@@ -525,6 +534,7 @@ class Machine:
         rules = self.rules
         match message:
             case Acknowledgement() if isinstance(rules, Partition):
+                self._is_settling = True
                 for event in rules.outboxes.decide_settlement(message):
                     self._evolve(draft, event)
             # A tick of an earlier epoch would time out this epoch's requests early.
@@ -536,6 +546,11 @@ class Machine:
                 draft.outgoing += self._resends.respond(message)
             case _:
                 pass
+
+    def _end_settling(self) -> None:
+        """End a run of consecutive settlements, whose ranges are completed together."""
+        self._is_settling = False
+        self.partition.outboxes.complete_settled()
 
     def _evolve(self, draft: Draft, event: Event) -> None:
         """Add and apply an event that the journal attributes to no sender."""
@@ -574,6 +589,10 @@ class Machine:
         for source in frame.sources:
             from_source = islice(events_with_callers, source.count)
             for number, (event, caller) in enumerate(from_source, source.first_number):
+                if type(event) is OutboxSettled:
+                    self._is_settling = True
+                elif self._is_settling:
+                    self._end_settling()
                 assert caller is None or rules.allows(caller, event), (
                     f"event {sequence} was forbidden to {caller.name}"
                 )
@@ -581,6 +600,8 @@ class Machine:
                 if type(event) in FENCING_EVENTS:
                     self.fences.advance(source.sender_id, caller, number, event, source.at_ms)
                 sequence += 1
+        if self._is_settling:
+            self._end_settling()
         # No message waits during a replay, so there is nothing to wake.
         rules.unlocked.clear()
         if isinstance(rules, Partition):

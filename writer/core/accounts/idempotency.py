@@ -281,11 +281,10 @@ class IdempotencyStore:
         records["outcome"] = codes
         self.memtable.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
 
-    def insert_settled(self, records: Records, sequence: int) -> None:
-        """Record that transfers of a batch completed, in the middle of a commit group."""
-        sequences = np.full(len(records), sequence)
+    def insert_settled(self, records: Records, sequences: Numbers) -> None:
+        """Do `insert_batch` for transfers that completed in the middle of a commit group."""
         codes = np.full(len(records), COMPLETED, np.uint8)
-        self.insert_batch(records.copy(), sequences, codes)
+        self.insert_batch(records, sequences, codes)
         # The commit group's keys were prefetched before these records existed. A later command in
         # it may duplicate one of these transfers, so look again for the keys that had no record.
         keys_without_record = [key for key, record in self.known.items() if not record]
@@ -333,8 +332,8 @@ class IdempotencyStore:
         return self.fingerprints
 
 
-def records_in(data: bytes) -> Records:
-    """Return a read-only view of consecutive records."""
+def records_in(data: bytes | bytearray) -> Records:
+    """Return a view of consecutive records."""
     return np.frombuffer(data, _RECORD)
 
 

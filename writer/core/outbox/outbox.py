@@ -153,6 +153,16 @@ class Range(Struct, frozen=True, array_like=True, tag=1):
 _Entry = _Row | Range
 
 
+class _Settled(Struct, frozen=True, gc=False):
+    """Settled transfers of a range that await `Outboxes.complete_settled`. See `Range`."""
+
+    payer_column: bytes
+    amount_column: bytes
+    record_column: bytes
+    sequence: int
+    """The sequence of their settlement."""
+
+
 class _Outbox:
     """The unsettled transfers to one partition: those from offset `settled` up to `end`."""
 
@@ -241,6 +251,7 @@ class Outboxes:
         """The keys in flight. The entry that holds a transfer is the claim of its key."""
         self._outboxes: dict[int, _Outbox] = {}
         """Ordered by receiver, so that a restored partition sends what a replayed one would."""
+        self._settled: list[_Settled] = []
 
     @property
     def started_at_ms(self) -> list[int]:
@@ -386,11 +397,16 @@ class Outboxes:
         self._outcomes.insert(event, sequence, event.reason)
 
     def settle(self, event: OutboxSettled, sequence: int) -> None:
-        """Remove a range from its outbox, and complete the transfers that were not returned."""
+        """Remove a range from its outbox, and complete the transfers that were not returned.
+
+        Call `complete_settled` before anything but another settlement or its returns.
+        """
         shortfalls = self._reservations.shortfalls
         sent_minor = self._reservations.sent_minor
         sent_before = {payer: sent_minor[payer] for payer in shortfalls.payers}
         self._settle_entries(self._outboxes[event.receiver], event.end_offset, sequence)
+        if sent_before:
+            self.complete_settled()  # which updates `sent_minor`
 
         # Wake what waited for this settlement: the debits of payers whose money is now gone for
         # good, duplicates of the settled transfers, and transfers that found the outbox full.
@@ -399,11 +415,31 @@ class Outboxes:
                 shortfalls.resolved(payer)
         self._layer.woken += (AwaitsOutcome(event.receiver), AwaitsCapacity(event.receiver))
 
+    def complete_settled(self) -> None:
+        """Give the settled transfers of batches their postings and their idempotency records.
+
+        With many partitions, each settlement has few transfers, so this is done for many at once.
+        """
+        settled = self._settled
+        if not settled:
+            return
+        self._settled = []
+        payers = np.frombuffer(b"".join([part.payer_column for part in settled]), np.int64)
+        amounts = np.frombuffer(b"".join([part.amount_column for part in settled]), AMOUNT_DTYPE)
+        # This only releases headroom and changes no posted balance, so the currencies may differ.
+        self._reservations.post_all_sent(OUTBOX_MOVES[OutboxSettled], payers, amounts)
+
+        records = records_in(bytearray().join([part.record_column for part in settled]))
+        counts = [len(part.record_column) // RECORD_BYTES for part in settled]
+        sequences = np.array([part.sequence for part in settled]).repeat(counts)
+        self._outcomes.insert_settled(records, sequences)
+
     def _settle_entries(self, outbox: _Outbox, end: int, sequence: int) -> None:
         """Settle the transfers before the offset `end`, and remove the entries that are finished.
 
         Every such transfer's key stops being in flight. A returned transfer already has its
-        postings and its record from `apply_return`, and the others get theirs here.
+        postings and its record from `apply_return`. A single transfer gets them here, and those of
+        a range in `complete_settled`.
         """
         assert outbox.settled < end <= outbox.end, "only what was sent is settled, and once"
         returned = set(outbox.returned)
@@ -427,7 +463,8 @@ class Outboxes:
     def _settle_range(self, outbox: _Outbox, entry: Range, end: int, sequence: int) -> None:
         """Settle a range's unsettled transfers before the offset `end`, all at once."""
         settling = slice(entry.first_row_from(outbox.settled), end - entry.first_offset)
-        _remove_all(self._claims, entry.records["key"][settling].tolist())
+        records = entry.records
+        _remove_all(self._claims, records["key"][settling].tolist())
 
         completed: Numbers | slice = settling  # the rows to complete; a slice copies nothing
         if outbox.returned:
@@ -435,10 +472,13 @@ class Outboxes:
             # Returns of other entries give rows outside this range, which match nothing.
             returned_rows = np.array(outbox.returned) - entry.first_offset
             completed = np.setdiff1d(all_rows[settling], returned_rows)
-        self._reservations.post_all_sent(
-            OUTBOX_MOVES[OutboxSettled], entry.payers[completed], entry.amounts_minor[completed]
+        settled = _Settled(
+            payer_column=entry.payers[completed].tobytes(),
+            amount_column=entry.amounts_minor[completed].tobytes(),
+            record_column=records[completed].tobytes(),
+            sequence=sequence,
         )
-        self._outcomes.insert_settled(entry.records[completed], sequence)
+        self._settled.append(settled)
 
     # --- messages ---
 
@@ -491,6 +531,7 @@ class Outboxes:
         """Return a chunk of offsets, then lazily encoded chunks of the entries."""
         outboxes = self._outboxes.items()
         assert not any(outbox.returned for _, outbox in outboxes), "snapshots are between frames"
+        assert not self._settled, "snapshots are between frames"
         offsets = [(receiver, outbox.settled, outbox.end) for receiver, outbox in outboxes]
         chunks: list[object] = [offsets]
         for _, outbox in outboxes:
