@@ -121,8 +121,10 @@ class TransferBatch(StrictStruct, frozen=True):
     def size(self) -> int:
         """An upper bound on its encoded size in bytes."""
         id_bytes = len(self.account_ids) + len(self.transaction_ids)
-        memo_bytes = len("".join(self.memos).encode()) + _MEMO_HEADER_BYTES_MAX * len(self.memos)
-        return _HEADER_BYTES_MAX + id_bytes + _TRANSFER_BYTES * self.count + memo_bytes
+        size = _HEADER_BYTES_MAX + id_bytes + _TRANSFER_BYTES * self.count
+        if self.memos:
+            size += len("".join(self.memos).encode()) + _MEMO_HEADER_BYTES_MAX * len(self.memos)
+        return size
 
 
 class Columns(NamedTuple):
@@ -180,15 +182,15 @@ def check_shape(transfers: TransferBatch) -> None:
 
 def accounts_of(transfers: TransferBatch, batch_count: int = 1) -> Texts:
     """Return the account ids of a batch, or of `concatenated` ones. Raise InvalidBatchError."""
-    text = transfers.account_ids
-    # With a space appended, each id ends at a space. `_ids_in` rejects what is not ASCII.
-    characters = np.frombuffer(text.encode("ascii", "replace") + b" ", np.uint8)
+    # What is not ASCII becomes "?", which `_ids_in` rejects.
+    data = transfers.account_ids.encode("ascii", "replace")
+    characters = np.frombuffer(data + b" ", np.uint8)  # so that each id ends at a space
     (space_offsets,) = (characters == _SPACE).nonzero()
     if len(space_offsets) > 2 * BATCH_FRAME_TRANSFERS_MAX * batch_count:
         raise InvalidBatchError("more accounts than transfers can have")
     # Id n follows n spaces, so without the spaces it ends n characters earlier.
     ends = space_offsets - np.arange(len(space_offsets))
-    return _ids_in(text.replace(" ", ""), _lengths_between(ends))
+    return _ids_in(data.replace(b" ", b"").decode(), _lengths_between(ends))
 
 
 def _lengths_between(ends: Numbers) -> Numbers:
@@ -288,14 +290,14 @@ def _accounts_of_subsets(
     subset_of_row = np.arange(len(row_counts)).repeat(row_counts)
     sides = np.stack([columns.payers[rows], columns.payees[rows]])
     pairs, positions = np.unique(subset_of_row * account_count + sides, return_inverse=True)
-    subset_of_account, old_indexes = np.divmod(pairs, account_count)
+    subset_of_account = pairs // account_count
 
     # Each subset counts its indexes from its own first account.
     first_positions = starts_of(np.bincount(subset_of_account))
     new_indexes = positions.reshape(sides.shape) - first_positions[subset_of_row]
     payers, payees = new_indexes.astype(ACCOUNT_INDEX_DTYPE)
 
-    account_ids = columns.account_ids.take(old_indexes)
+    account_ids = columns.account_ids.take(pairs % account_count)  # by old index
     text = _joined_by_spaces(account_ids)
     lengths_with_space = np.char.str_len(account_ids) + 1
     text_lengths = np.add.reduceat(lengths_with_space, first_positions)  # a sum per subset
@@ -383,7 +385,9 @@ def _without_padding(ids: NDArray[Any]) -> bytes:
     >>> _without_padding(np.array([b"ann", b"bo", b"cy"]))
     b'annbocy'
     """
-    return ids.tobytes().translate(None, b"\0")
+    padded = ids.tobytes()
+    # Searching is much faster than deleting, and ids such as UUIDs have no padding.
+    return padded.translate(None, b"\0") if b"\0" in padded else padded
 
 
 def transfers_of(transfers: TransferBatch) -> list[Transfer]:

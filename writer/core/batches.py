@@ -225,7 +225,7 @@ def _can_be_decided_whole(partition: Partition, batch: Batch, is_remote: Mask) -
     locks = partition.layer.reservations.locks
     if locks and np.isin(batch.numbers, list(locks)).any():
         return False
-    if _lists_an_account_twice(batch.numbers):
+    if lists_an_account_twice(batch.numbers):
         return False
     if is_remote[payers].any():
         return False
@@ -589,14 +589,14 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
 # --- operations on columns ---
 
 
-def _lists_an_account_twice(numbers: Numbers) -> bool:
-    """Return whether two of a batch's accounts have the same number, as only in a forged batch.
+def lists_an_account_twice(numbers: Numbers) -> bool:
+    """Return whether two accounts have the same number, as in a forged batch or in joined ones.
 
     Sums by index would then understate what the account pays and receives.
 
-    >>> _lists_an_account_twice(np.array([7, NO_ACCOUNT, NO_ACCOUNT]))
+    >>> lists_an_account_twice(np.array([7, NO_ACCOUNT, NO_ACCOUNT]))
     False
-    >>> _lists_an_account_twice(np.array([7, 3, 7]))
+    >>> lists_an_account_twice(np.array([7, 3, 7]))
     True
     """
     return len(repeats(numbers[numbers != NO_ACCOUNT])) > 0

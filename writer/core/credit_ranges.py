@@ -14,11 +14,11 @@ partition. Several ranges may list the same account.
 
 from collections.abc import Sequence
 from itertools import chain, groupby, repeat
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.arrays import Mask, Numbers, slices_of, sums_by_account
+from contracts.arrays import Mask, Numbers, distinct, slices_of, sums_by_account
 from contracts.messages.batches import (
     ACCOUNT_NUMBER_DTYPE,
     AMOUNT_DTYPE,
@@ -35,10 +35,20 @@ from contracts.messages.frames import ReceivedBatch
 from contracts.messages.steps import CreditRange
 from contracts.postings import OUTBOX_MOVES
 from contracts.rejections import Rejection
-from writer.core.batches import encoded_codes, may_overflow
+from writer.core.batches import encoded_codes, lists_an_account_twice, may_overflow
 from writer.core.partition import Partition
 
 _RECEIVE: Final = OUTBOX_MOVES[CreditApplied]
+
+
+class _Columns(NamedTuple):
+    """The credits of several ranges, in order."""
+
+    account_ids: list[str]
+    numbers: Numbers
+    """Per account, its number if it is a payee that was opened here, else NO_ACCOUNT."""
+    payees: Numbers
+    amounts_minor: Numbers
 
 
 def receive(partition: Partition, ranges: Sequence[CreditRange]) -> list[ReceivedRange]:
@@ -83,56 +93,65 @@ def _decide_ranges(
     account_counts = [len(ids) for ids in id_lists]
     account_ids = list(chain.from_iterable(id_lists))
     payees = joined_indexes([batch.payees for batch in batches], account_counts)
-    payee_ids = [account_ids[index] for index in payees.tolist()]
+    numbers = _payee_numbers(partition, account_ids, payees)
     amounts = b"".join([batch.amounts_minor for batch in batches])
-    payee_numbers, codes = _decide_credits(
-        partition, payee_ids, np.frombuffer(amounts, AMOUNT_DTYPE), currency
-    )
+    columns = _Columns(account_ids, numbers, payees, np.frombuffer(amounts, AMOUNT_DTYPE))
+    codes = _decide_credits(partition, columns, currency)
 
-    numbers = np.full(len(account_ids), NO_ACCOUNT, ACCOUNT_NUMBER_DTYPE)  # per account
-    numbers[payees] = payee_numbers
+    stored = numbers.astype(ACCOUNT_NUMBER_DTYPE)
     row_slices = slices_of(batch.count for batch in batches)
     all_received = []
     for credits_, rows, indexes in zip(ranges, row_slices, slices_of(account_counts), strict=True):
-        outcomes = Outcomes(codes=encoded_codes(codes[rows]), accounts=numbers[indexes].tobytes())
+        outcomes = Outcomes(codes=encoded_codes(codes[rows]), accounts=stored[indexes].tobytes())
         all_received.append(
             ReceivedRange(credits_.sender, credits_.first_offset, credits_.transfers, outcomes)
         )
     return all_received
 
 
-def _decide_credits(
-    partition: Partition, payee_ids: list[str], amounts_minor: Numbers, currency: str
-) -> tuple[Numbers, Codes]:
-    """Decide and post credits. Return, per credit, its payee's number and its outcome code."""
+def _payee_numbers(partition: Partition, account_ids: list[str], payees: Numbers) -> Numbers:
+    """Return `_Columns.numbers`."""
+    payee_indexes = distinct(payees)
+    payee_ids = [account_ids[index] for index in payee_indexes.tolist()]
+    found = map(partition.accounts.numbers.get, payee_ids, repeat(NO_ACCOUNT))
+    numbers = np.full(len(account_ids), NO_ACCOUNT)
+    numbers[payee_indexes] = np.fromiter(found, np.int64, len(payee_ids))
+    return numbers
+
+
+def _decide_credits(partition: Partition, columns: _Columns, currency: str) -> Codes:
+    """Decide and post credits, and return their outcome codes."""
     accounts = partition.accounts
-    numbers = np.fromiter(map(accounts.numbers.get, payee_ids, repeat(NO_ACCOUNT)), np.int64)
+    amounts_minor = columns.amounts_minor
+    numbers = columns.numbers[columns.payees]  # per credit
 
     # Post all at once the credits of the payees that can take everything that the ranges bring.
-    is_independent = _can_receive_all(partition, numbers, amounts_minor, currency)
+    is_independent = _can_receive_all(partition, columns, currency)
     accounts.post_moves(_RECEIVE, numbers[is_independent], amounts_minor[is_independent])
 
     # Decide and post the other credits in order.
     codes = np.full(len(numbers), COMPLETED, np.uint8)
     for row in np.flatnonzero(~is_independent).tolist():
         amount_minor = amounts_minor.item(row)
-        reason = partition.layer.checks.credit(payee_ids[row], currency, amount_minor)
+        payee_id = columns.account_ids[columns.payees.item(row)]
+        reason = partition.layer.checks.credit(payee_id, currency, amount_minor)
         if reason is None:
             accounts.post_move(_RECEIVE, numbers.item(row), amount_minor)
         else:
             codes[row] = reason
-    return numbers, codes
+    return codes
 
 
-def _can_receive_all(
-    partition: Partition, payee_numbers: Numbers, amounts_minor: Numbers, currency: str
-) -> Mask:
+def _can_receive_all(partition: Partition, columns: _Columns, currency: str) -> Mask:
     """Return, per credit, whether its payee certainly passes the checks of all its credits."""
-    if may_overflow(amounts_minor):
-        return np.zeros(len(payee_numbers), np.bool_)  # the sums below would be wrong
-    # List each payee once, so that its sum covers all ranges.
-    numbers, payees = np.unique(payee_numbers, return_inverse=True)
-    received_minor = sums_by_account(payees, amounts_minor, len(numbers))
+    numbers = columns.numbers
+    payees = columns.payees
+    if may_overflow(columns.amounts_minor):
+        return np.zeros(len(payees), np.bool_)  # the sums below would be wrong
+    if lists_an_account_twice(numbers):
+        # List each payee once, so that its sum covers all ranges.
+        numbers, payees = np.unique(numbers[payees], return_inverse=True)
+    received_minor = sums_by_account(payees, columns.amounts_minor, len(numbers))
     is_safe = np.zeros(len(numbers), np.bool_)
     local = np.flatnonzero(numbers != NO_ACCOUNT)
     is_safe[local] = partition.layer.checks.certainly_fine(

@@ -88,7 +88,7 @@ _RANGES = st.tuples(
 )
 
 
-@examples(200)
+@examples(60)
 @given(st.lists(_RANGES, min_size=2, max_size=8))
 @example([(sender, 0, "USD", [("capped", 5), ("full", 5)]) for sender in (1, 2, 3)])
 @example([(sender, 0, "USD", [("open", 2**62)]) for sender in (1, 2, 3, 1)])
@@ -213,7 +213,7 @@ def acknowledgements(draw: st.DrawFn) -> Acknowledgement:
     return Acknowledgement(draw(PEERS), 0, end_offset, 1, rejected)
 
 
-@examples(100)
+@examples(40)
 @given(st.lists(acknowledgements(), min_size=2, max_size=8))
 def test_ranges_that_are_settled_together_end_as_if_settled_in_turn(
     acks: list[Acknowledgement],

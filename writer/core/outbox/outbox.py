@@ -20,7 +20,7 @@ Source: Richardson, "Microservices Patterns" (2018), section 3.3.7.
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import islice, repeat
 from typing import Final
 
 import numpy as np
@@ -382,7 +382,7 @@ class Outboxes:
         else:
             start = entry.first_row_from(outbox.settled)  # a snapshot's range may be partly settled
             keys = entry.records["key"][start:]
-            self._claims.update(dict.fromkeys(keys.tolist(), entry))
+            self._claims.update(zip(keys.tolist(), repeat(entry)))
 
     def apply_return(self, event: TransferReturned, sequence: int) -> None:
         """Give the amount of a rejected credit back to its payer."""
