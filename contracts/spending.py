@@ -1,4 +1,4 @@
-"""Spending limits: what each limited account has spent in its current UTC day or month.
+"""Spending limits: what each limited account has spent in its current day or month.
 
     counted    a debit, when it passes its check: as it is posted, reserved, held or voted on
     returned   if the payment fails, or as far as a hold is released
@@ -8,6 +8,10 @@ window if its sequence is at least the window's `first_sequence`. A hold that wa
 parts in several windows, and releases the newest first. `contracts.exemptions` says how much a
 payment spends. Windows follow the events' time, so writers and readers derive the same sums from a
 journal.
+
+A window belongs to a calendar date, such as 1 March, and opens with the first debit that it counts.
+If the limit's UTC offset changes, the latest window keeps its date, and ends when that date does
+under the new offset. The next window therefore has a later date, so no date gets two allowances.
 """
 
 from collections.abc import Container, Iterator
@@ -44,21 +48,23 @@ from contracts.messages.events import (
 _UNITS: Final = {Period.DAY: "datetime64[D]", Period.MONTH: "datetime64[M]"}
 _FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
 _CHUNK_ITEMS: Final = 1_024
+_MINUTE_MS: Final = 60_000
 
 _RequestKey = tuple[str, str]
 """(account id, transaction id or hold id). A payer uses a transaction id once."""
 
 
-def window_end_ms(period: Period, at_ms: int) -> int:
-    """Return the start of the UTC day or month after the one that contains a time, Unix ms.
+def window_end_ms(limit: SpendingLimit, at_ms: int) -> int:
+    """Return the start of a limit's day or month after the one that contains a time, Unix ms.
 
-    >>> window_end_ms(Period.DAY, 5)
+    >>> window_end_ms(SpendingLimit(100, Period.DAY), 5)
     86400000
     """
+    offset_ms = limit.utc_offset_minutes * _MINUTE_MS
     # NumPy serves as a calendar: converting a time to days or months rounds it down.
-    window = np.datetime64(at_ms, "ms").astype(_UNITS[period])
+    window = np.datetime64(at_ms + offset_ms, "ms").astype(_UNITS[limit.per])
     next_start = (window + 1).astype("datetime64[ms]")
-    return int(next_start.astype(np.int64))
+    return int(next_start.astype(np.int64)) - offset_ms
 
 
 class Window(Struct, frozen=True, array_like=True, gc=False):
@@ -68,11 +74,22 @@ class Window(Struct, frozen=True, array_like=True, gc=False):
     first_sequence: int
     """The debits from this sequence on are counted in the window."""
     ends_ms: int = 0
+    """0 until the first debit."""
     spent_minor: int = 0
 
     def spent_at(self, at_ms: int) -> int:
         """Return what is spent in the window of a time that is no earlier than the last event."""
         return self.spent_minor if at_ms < self.ends_ms else 0
+
+    def with_limit(self, limit: SpendingLimit) -> "Window":
+        """Return the window of the same date under another limit with the same period.
+
+        A window that has ended moves too, because its date may not be over further west.
+        """
+        if self.ends_ms == 0:
+            return replace(self, limit=limit)
+        eastward_minutes = limit.utc_offset_minutes - self.limit.utc_offset_minutes
+        return replace(self, limit=limit, ends_ms=self.ends_ms - eastward_minutes * _MINUTE_MS)
 
 
 class _Counted(Struct, frozen=True, array_like=True, gc=False):
@@ -90,7 +107,7 @@ class Spending:
         self._payments: dict[_RequestKey, _Counted] = {}
         """Unfinished payments, except those in outboxes, whose events give their sequence."""
         self._holds: dict[_RequestKey, _Counted] = {}
-        """Each hold's newest part. The older ones belong to windows that have ended."""
+        """Each hold's newest part. The older ones belong to windows before the latest."""
         self.is_active = False
         """Whether any account has had a limit. Until then `apply` need not be called."""
 
@@ -130,7 +147,7 @@ class Spending:
         if limit is None:
             self.windows.pop(account_id, None)
         elif window is not None and window.limit.per is limit.per:
-            self.windows[account_id] = replace(window, limit=limit)
+            self.windows[account_id] = window.with_limit(limit)
         else:
             self.windows[account_id] = Window(limit, sequence)
             self.is_active = True
@@ -245,7 +262,7 @@ class Spending:
         if window is None or not amount_minor:
             return False
         if at_ms >= window.ends_ms:
-            window = Window(window.limit, sequence, window_end_ms(window.limit.per, at_ms))
+            window = Window(window.limit, sequence, window_end_ms(window.limit, at_ms))
         self.windows[account_id] = replace(window, spent_minor=window.spent_minor + amount_minor)
         return True
 

@@ -11,7 +11,7 @@ from msgspec import inspect as types
 
 from contracts.coordination import Coordination, Sides, Step
 from contracts.messages.batches import COMPLETED, DEFERRED, DUPLICATE, SENT
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.events import Event
 from contracts.messages.frames import JournalFrame
 from contracts.partitions import COORDINATOR
@@ -65,6 +65,8 @@ only adds to the earlier ones, so decode every journal with the structs on this 
 Format 12, of release 2.2, added the terms `Draw`, `@` in account ids, and transactions of 17 to 64
 transfers. A draw's events list the transfers from its sources like any others.
 
+Format 13, of release 2.4, added `LocalPeriod`, which gives a spending limit a UTC offset.
+
 ## Splits
 
 A split adds a frame with one `PartitionSplit` to the journal of every partition but the coordinator.
@@ -112,7 +114,7 @@ def journal_format_page() -> str:
     for kind in (*get_args(JournalFrame), *get_args(Event)):
         _collect(types.type_info(kind), found)
     ordered = sorted(found.values(), key=lambda each: -1 if each.tag is None else int(each.tag))
-    enums = (AccountStatus, Coordination, Step, Sides, Rejection)
+    enums = (AccountStatus, Period, Coordination, Step, Sides, Rejection)
     parts = [_INTRODUCTION, *map(_struct, ordered), "## Numbers\n", *map(_enum, enums)]
     return "\n".join(parts)
 

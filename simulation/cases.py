@@ -73,6 +73,7 @@ DRAWN_FROM_SEVERAL: Final = "draw from several sources"
 DRAWN_TO_LIMIT: Final = "source reduced to its allowance"
 DRAWN_OUT_OF_ORDER: Final = "draw reserved before a payer in a lower partition"
 DRAW_RETRIED: Final = "draw retried with another list"
+OFFSET_CHANGED_DATE: Final = "UTC offset changed the date of an account that had spent"
 FORMAT_RAISED: Final = "journal format raised"
 UP_TO_RETRIED: Final = "reduced up-to transfer retried"
 HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
@@ -227,6 +228,7 @@ REQUIRED: Final = (
     SPENT_BEFORE_SPLIT,
     OPENED_IN_FORK,
     FEED_CROSSED_SPLIT,
+    OFFSET_CHANGED_DATE,
     *map(in_flight_across, Period),
     *(rejected("transfer", reason) for reason in LIMITS),
     *(rejected("transaction", reason) for reason in (*LIMITS, *OF_REFUNDS)),

@@ -505,7 +505,7 @@ def _list_lifted(at: Context, event: events.AccountChanged, currency: str, befor
 
 
 def _is_lifted(before: Limits, after: Limits) -> bool:
-    """Return whether a limit is raised or removed, or restarts at 0 with another period."""
+    """Return whether a limit is raised or removed, or gets another period or UTC offset."""
     if before.max_balance_minor is not None:
         if after.max_balance_minor is None:
             return True
@@ -513,6 +513,6 @@ def _is_lifted(before: Limits, after: Limits) -> bool:
             return True
     if before.spending is None:
         return False
-    if after.spending is None or after.spending.per is not before.spending.per:
+    if after.spending is None or after.spending.calendar != before.spending.calendar:
         return True
     return after.spending.amount_minor > before.spending.amount_minor

@@ -94,8 +94,11 @@ def read_accounts(data: bytes) -> dict[int, dict[str, Any]]:
 
 
 def parse_spending_limit(text: str) -> dict[str, str]:
-    """Return the API's form of a limit such as `300.00/day`. Raise ValueError."""
-    amount, _, per = text.partition("/")
+    """Return the API's form of `300.00/day` or `300.00/day/+09:00`. Raise ValueError."""
+    amount, _, calendar = text.partition("/")
+    per, has_offset, utc_offset = calendar.partition("/")
     if per not in {"day", "month"}:
         raise ValueError(f"{quoted(text)} is not a spending limit such as 300.00/day or 900/month.")
-    return {"amount": amount, "per": per}
+    if not has_offset:
+        return {"amount": amount, "per": per}
+    return {"amount": amount, "per": per, "utc_offset": utc_offset}

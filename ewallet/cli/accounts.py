@@ -48,8 +48,11 @@ def _limit_options(command: Function) -> Function:
     spending_limit = click.option(
         "--spending-limit",
         type=limit(parse_spending_limit),
-        metavar="AMOUNT/PERIOD",
-        help="What it may spend per UTC day or month, such as 300.00/day, or none.",
+        metavar="AMOUNT/PERIOD[/OFFSET]",
+        help=(
+            "What it may spend per day or month, such as 300.00/day, or none. Add a UTC offset for"
+            " local days: 300.00/day/+09:00. A change without an offset keeps the current one."
+        ),
     )
     return max_balance(spending_limit(command))
 

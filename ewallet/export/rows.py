@@ -103,6 +103,7 @@ class AccountRow(Row):
     max_balance: OptionalAmount = None
     spending_limit: OptionalAmount = None
     spending_limit_per: Annotated[int | None, enum_labels(Period)] = None
+    spending_limit_utc_offset: OptionalText = None
     memo: Annotated[str, MEMO_AS_METADATA] = ""
 
 
@@ -121,6 +122,7 @@ class AccountChangeRow(Row):
     max_balance: OptionalAmount
     spending_limit: OptionalAmount
     spending_limit_per: Annotated[int | None, enum_labels(Period)]
+    spending_limit_utc_offset: OptionalText
     memo: Annotated[str, MEMO_AS_METADATA]
     previous_status: Annotated[int, enum_labels(AccountStatus)]
     previous_owner: Text
@@ -128,6 +130,7 @@ class AccountChangeRow(Row):
     previous_max_balance: OptionalAmount
     previous_spending_limit: OptionalAmount
     previous_spending_limit_per: Annotated[int | None, enum_labels(Period)]
+    previous_spending_limit_utc_offset: OptionalText
 
 
 class TransferRow(Row):

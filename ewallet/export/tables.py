@@ -23,6 +23,7 @@ from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus, Limits, Refund, UpTo, is_forced
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, KEY_NOT_CONSUMED, Rejection
+from contracts.utc_offsets import format_utc_offset
 from ewallet.export.batches import add_decided, add_received
 from ewallet.export.rows import (
     AccountChangeRow,
@@ -145,6 +146,7 @@ def _account_changed(state: State, event: events.AccountChanged, at: Context) ->
         max_balance=account.max_balance,
         spending_limit=account.spending_limit,
         spending_limit_per=account.spending_limit_per,
+        spending_limit_utc_offset=account.spending_limit_utc_offset,
         memo=account.memo,
         previous_status=previous.status,
         previous_owner=previous.owner,
@@ -152,6 +154,7 @@ def _account_changed(state: State, event: events.AccountChanged, at: Context) ->
         previous_max_balance=previous.max_balance,
         previous_spending_limit=previous.spending_limit,
         previous_spending_limit_per=previous.spending_limit_per,
+        previous_spending_limit_utc_offset=previous.spending_limit_utc_offset,
     )
     state.account_changes.rows.append(row)
 
@@ -162,6 +165,9 @@ def set_limits(account: AccountRow, limits: Limits) -> None:
     spending = limits.spending
     account.spending_limit = spending.amount_minor if spending else None
     account.spending_limit_per = spending.per if spending else None
+    account.spending_limit_utc_offset = (
+        format_utc_offset(spending.utc_offset_minutes) if spending else None
+    )
 
 
 def _partition_split(state: State, event: events.PartitionSplit, at: Context) -> None:

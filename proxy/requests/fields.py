@@ -50,6 +50,7 @@ from contracts.money import (
 )
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from contracts.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
+from contracts.utc_offsets import UTC_OFFSET_PATTERN, parse_utc_offset
 from proxy.problems import FieldProblem
 from proxy.requests.feed_cursor import NOW, parse_feed_cursor
 from proxy.requests.page_tokens import PageToken, parse_page_token, unescaped_id
@@ -171,6 +172,17 @@ Metadata = Annotated[
         },
     ),
 ]
+UtcOffset = Annotated[
+    str,
+    Meta(
+        description=(
+            "Days and months begin at midnight at this fixed offset, from `-12:00` to `+14:00`. A"
+            " new limit defaults to `+00:00`, and a change that omits the offset keeps it."
+        ),
+        examples=["+09:00"],
+        extra_json_schema={"pattern": UTC_OFFSET_PATTERN},
+    ),
+]
 Owner = Annotated[
     str,
     Meta(
@@ -276,6 +288,7 @@ FIELD_ERRORS: Final = {
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
     "invalid_spending_limit": 'must be null, or an object such as {"amount": "300", "per": "day"}',
     "unknown_period": f"must be one of {', '.join(PERIODS)}",
+    "invalid_utc_offset": "must be an offset such as +09:00, from -12:00 to +14:00",
     "unknown_consistency": "must be linearizable or stale",
     "unknown_direction": "must be debit or credit",
     "unknown_order": "must be desc or asc",
@@ -358,6 +371,11 @@ def _status(text: str) -> AccountStatus | InvalidValue:
 
 def _period(text: str) -> Period | InvalidValue:
     return PERIODS.get(text, invalid("unknown_period"))
+
+
+def _utc_offset(text: str) -> int | InvalidValue:
+    offset_minutes = parse_utc_offset(text)
+    return invalid("invalid_utc_offset") if offset_minutes is None else offset_minutes
 
 
 def _prefix(text: str) -> str | InvalidValue:
@@ -505,6 +523,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "direction": _text(get_args(EntryDirection).__contains__, "unknown_direction"),
     "order": _text(get_args(Order).__contains__, "unknown_order"),
     "per": _period,
+    "utc_offset": _utc_offset,
     "at_ms": _timestamp,
     "to_ms": _timestamp,
     # Entries and statements take the same ranges, but were released with different error codes.

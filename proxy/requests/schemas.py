@@ -43,6 +43,7 @@ from proxy.requests.fields import (
     Reference,
     Status,
     Timestamp,
+    UtcOffset,
     invalid,
     optional,
 )
@@ -85,10 +86,11 @@ class TransferRequest(FastTransfer, frozen=True, forbid_unknown_fields=True):
 
 
 class SpendingLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """What an account may spend in each UTC day or month."""
+    """What an account may spend in each calendar day or month."""
 
     amount: Amount
     per: Literal["day", "month"]
+    utc_offset: UtcOffset = optional()
 
 
 _MaxBalance = Annotated[Amount | None, Meta(description=MAX_BALANCE)]
@@ -296,7 +298,8 @@ def parse_change(
     `known` is the account's current state according to a reader.
     """
     members = members_of(body)
-    values = _settings(ChangeAccountRequest, members, known.currency, iso_currency)
+    offset_minutes = known.limits.spending.utc_offset_minutes if known.limits.spending else 0
+    values = _settings(ChangeAccountRequest, members, known.currency, iso_currency, offset_minutes)
     owner = values["owner"]
     limit_minor = values["overdraft_limit"]
     status = values["status"]
@@ -319,6 +322,7 @@ def _settings(
     members: Iterable[tuple[str, object]],
     currency: str | None,
     lookup: CurrencyLookup,
+    default_offset_minutes: int = 0,
 ) -> dict[str, Any]:
     """Like `valid_values`, for a schema that has `max_balance` and `spending_limit`."""
     values, problems = validate_body(schema, members, currency, lookup=lookup)
@@ -331,7 +335,12 @@ def _settings(
             found += to_minor(limit, "amount", currency, 0)
         problems += [{**each, "field": f"spending_limit.{each['field']}"} for each in found]
         if not found:
-            values["spending_limit"] = SpendingLimit(limit["amount"], limit["per"])
+            offset_minutes = limit["utc_offset"]
+            if offset_minutes is None:
+                offset_minutes = default_offset_minutes
+            values["spending_limit"] = SpendingLimit.of(
+                limit["amount"], limit["per"], offset_minutes
+            )
     elif values.get("spending_limit") is not None:
         problems.append(invalid("invalid_spending_limit").of("spending_limit"))
     if problems:

@@ -93,7 +93,7 @@ from simulation.audit.journals import Journal, Position
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
 from simulation.audit.phantoms import Phantoms
-from simulation.audit.records import Account, AccountSettings, Content, hold_name
+from simulation.audit.records import Account, AccountSettings, Content, hold_name, window_of
 from simulation.audit.splits import Splits
 from simulation.audit.timeouts import Timeouts
 from simulation.audit.transactions import Transactions
@@ -105,6 +105,7 @@ from simulation.cases import (
     FORMER_OWNER,
     KEY_OF_TRANSACTION,
     LIMITS_CHANGED_IN_FLIGHT,
+    OFFSET_CHANGED_DATE,
     ROW_DEFERRED,
     SETTINGS_CHANGED,
     STALE_FRAME,
@@ -403,6 +404,10 @@ class Auditor:
         account.note_funds(position.sequence)
         self.cases[SETTINGS_CHANGED] += 1
         self.cases[LIMITS_CHANGED_IN_FLIGHT] += limits != known.limits and bool(account.undecided)
+        old, new = known.limits.spending, limits.spending
+        if old and new and old.per is new.per and account.spendings:
+            at_ms = position.at_ms
+            self.cases[OFFSET_CHANGED_DATE] += window_of(old, at_ms) != window_of(new, at_ms)
 
     def _transfer(self, command: TransferCommand, event: Event, position: Position) -> None:
         if isinstance(event, TransferDeferred):

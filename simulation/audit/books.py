@@ -165,7 +165,7 @@ class Books:
             returned_minor = min(amount_minor, part.minor_at(sequence))
             part.returns.append((sequence, returned_minor))
             amount_minor -= returned_minor
-            if limit and window_of(limit.per, part.at_ms) != window_of(limit.per, at_ms):
+            if limit and window_of(limit, part.at_ms) != window_of(limit, at_ms):
                 self._cases[in_flight_across(limit.per)] += 1
                 self._cases[RETURNED_TO_OLD_WINDOW] += returned_minor > 0
 

@@ -1,7 +1,7 @@
 """What the books record: accounts, transfers, transactions and holds."""
 
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import date, datetime, timedelta, timezone
 from math import inf
 from typing import Final
 
@@ -10,7 +10,14 @@ from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import commands
 from contracts.messages.changes import EntryTerms, Kind
-from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Period, Refund
+from contracts.messages.commands import (
+    NO_LIMITS,
+    AccountStatus,
+    Limits,
+    Period,
+    Refund,
+    SpendingLimit,
+)
 from contracts.messages.events import AccountOpened, PlacedBy
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
@@ -29,10 +36,11 @@ def hold_name(hold_id: str) -> str:
     return f"hold {hold_id}"
 
 
-def window_of(period: Period, at_ms: int) -> date:
-    """Return the first day of the UTC day or month that contains a time."""
-    day = datetime.fromtimestamp(at_ms // 1_000, UTC).date()
-    return day if period is Period.DAY else day.replace(day=1)
+def window_of(limit: SpendingLimit, at_ms: int) -> date:
+    """Return the first day of a limit's day or month that contains a time."""
+    zone = timezone(timedelta(minutes=limit.utc_offset_minutes))
+    day = datetime.fromtimestamp(at_ms // 1_000, zone).date()
+    return day if limit.per is Period.DAY else day.replace(day=1)
 
 
 @dataclass
@@ -136,7 +144,7 @@ class Account:
     """Every version of the account's funds."""
     undecided: dict[IdempotencyKey, "Transfer | ReservedDebit"] = field(default_factory=dict)
     spendings: dict[str, Spending] = field(default_factory=dict)
-    """By transaction id or `hold_name`, whether or not the account had a limit."""
+    """By transaction id or `hold_name`, oldest first, whether or not the account had a limit."""
     reserved_credits: dict[IdempotencyKey, int] = field(default_factory=dict)
     """What each unfinished payment that passed its credit check would add to the balance."""
     memos_set: dict[int, str] = field(default_factory=dict)
@@ -188,12 +196,20 @@ class Account:
             if settings.limits.spending is None or settings.limits.spending.per is not limit.per:
                 break
             since = settings.sequence
-        window = window_of(limit.per, at_ms)
-        return [
-            each
-            for each in self.spendings.values()
-            if since <= each.sequence <= sequence and window_of(limit.per, each.at_ms) == window
-        ]
+
+        # A debit counts for its local date, or for a later one that an earlier debit has reached.
+        latest_window = date.min
+        counted: list[Spending] = []
+        for spending in self.spendings.values():
+            if since <= spending.sequence <= sequence:
+                limit_then = self.settings_at(spending.sequence).limits.spending
+                assert limit_then is not None
+                window = window_of(limit_then, spending.at_ms)
+                if window > latest_window:
+                    latest_window = window
+                    counted = []
+                counted.append(spending)
+        return counted if window_of(limit, at_ms) <= latest_window else []
 
     def spent_minor(self, sequence: int, at_ms: int) -> int:
         """Return what is spent as of a sequence, in a time's window."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import PAGE_ENTRIES_MAX
-from contracts.messages.commands import Period, Refund
+from contracts.messages.commands import Refund
 from contracts.messages.events import PlacedBy
 from contracts.messages.queries import (
     AccountQuery,
@@ -57,7 +57,6 @@ from simulation.audit.records import (
     Hold,
     Transaction,
     Transfer,
-    window_of,
 )
 from simulation.audit.refunds import refundable, refunded_minor
 from simulation.cases import PAGE_WITHIN_EVENT, READ_INDEX_SKIPPED
@@ -214,17 +213,17 @@ class Queries:
         if is_past or settings.limits.spending is None:
             check(response.spent_minor is None, context)
         else:
-            self._check_spent(account, settings.limits.spending.per, response)
+            self._check_spent(account, response)
 
-    def _check_spent(self, account: Account, period: Period, response: AccountResponse) -> None:
+    def _check_spent(self, account: Account, response: AccountResponse) -> None:
         """Check what is spent as of a response's event, and that it lasts until the window ends."""
         at_ms, until_ms = response.at_ms, response.spent_until_ms
         spent_minor = account.spent_minor(response.sequence, at_ms)
         context = f"{account.account_id} returned {response}"
         check(response.spent_minor == spent_minor, f"{context}, but has spent {spent_minor}")
         if spent_minor:
-            now, last, following = (window_of(period, at) for at in (at_ms, until_ms - 1, until_ms))
-            check(now == last < following, f"{context}, whose window ends at another time")
+            around_end = [account.spent_minor(response.sequence, until_ms + ms) for ms in (-1, 0)]
+            check(around_end == [spent_minor, 0], f"{context}, whose window ends at another time")
 
     async def statement(self, gateway: Gateway, account: Account) -> None:
         """Check an account's entries page by page, in either order and often with filters."""

@@ -93,14 +93,18 @@ def test_limits_are_set_shown_enforced_and_removed(visit: Visit, wallet: Browsed
     dialog = page.get_by_role("dialog", name="Change account")
     now = page.get_by_role("region", name="Balance now")
 
-    def set_limits(max_balance: str, spending: str) -> None:
+    def set_limits(max_balance: str, spending: str, utc_offset: str = "") -> None:
         page.get_by_role("button", name="Change account").click()
         dialog.get_by_label("Maximum balance").fill(max_balance)
         dialog.get_by_label("Spending limit").fill(spending)
         dialog.get_by_label("Per").select_option("month")
+        dialog.get_by_label("UTC offset").fill(utc_offset)
         dialog.get_by_role("button", name="Change").click()
 
+    set_limits("50", "10", "+05:45")
+    expect(now).to_contain_text("Spent this month (UTC+05:45)")
     set_limits("50", "10")
+    expect(now).to_contain_text("Spent this month (UTC)")
     expect(now).to_contain_text("Maximum balance50.00Spending limit10.00 a month")
     wallet.pay(bank, user, "30.00", "limits-1")
     wallet.pay(user, bank, "4.00", "limits-2")

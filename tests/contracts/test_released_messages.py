@@ -28,10 +28,10 @@ ADDED: Final[dict[str, str]] = {
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ()
+GATED: Final[tuple[str, ...]] = ("LocalPeriod",)
 """New structs, which are neither sent nor journaled before finalization."""
 
-RAISED: Final[dict[str, str]] = {}
+RAISED: Final[dict[str, str]] = {"journal format = 12": "journal format = 13"}
 """The end of each fact that changed → its new end. Only finalization allows the new values."""
 
 

@@ -183,6 +183,9 @@ async def test_commands_set_and_remove_limits_and_replace_holds(wallet: HttpWall
 
     changed = await output(wallet, "accounts change ann --max-balance none")
     assert ("max balance" in changed, "25.00/day" in changed) == (False, True)
+    for limit in ("20/day/-08:00", "20/day"):
+        changed = await output(wallet, f"accounts change ann --spending-limit {limit}")
+        assert "20.00/day/-08:00" in changed
     assert "spen" not in await output(wallet, "accounts change ann --spending-limit none")
 
     accounts = "account_id,currency,max_balance,spending_limit\nbob,USD,0,9/month\n"
@@ -191,7 +194,7 @@ async def test_commands_set_and_remove_limits_and_replace_holds(wallet: HttpWall
 
 
 async def test_the_client_neither_drops_a_limit_nor_invents_a_flag(wallet: HttpWallet) -> None:
-    daily = {"amount": Decimal("5.000"), "per": "day"}
+    daily = {"amount": Decimal("5.000"), "per": "day", "utc_offset": "+05:45"}
     limits: list[dict[str, Any]] = [
         {"max_balance": Decimal(0), "spending_limit": daily},
         {"max_balance": 10.5},
@@ -205,7 +208,7 @@ async def test_the_client_neither_drops_a_limit_nor_invents_a_flag(wallet: HttpW
         )
         assert [each["status"] for each in outcomes] == ["completed", *["rejected"] * 4]
         kept = await client.change_account("0", status="frozen", spending_limit=None)
-        assert kept["spending_limit"] == {"amount": "5.00", "per": "day"}
+        assert kept["spending_limit"] == {"amount": "5.00", "per": "day", "utc_offset": "+05:45"}
         removed = await client.change_account("0", spending_limit=NO_LIMIT)
         assert (removed["max_balance"], removed["spending_limit"]) == ("0.00", None)
 

@@ -76,6 +76,7 @@ def play_scenario() -> Cores:
     _combine_rules(world, ids)
     _bind_an_owner(world, ids)
     _draw_from_sources(world, ids)
+    _change_utc_offsets(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -392,6 +393,18 @@ def _draw_from_sources(world: Cores, ids: dict[str, str]) -> None:
         draw("far", (buyer, carol, 45), (carol, bob, 2), sources=(trial, gift)),
         draw("cash", (buyer, carol, 1), sources=(trial,)),
     )
+
+
+def _change_utc_offsets(world: Cores, ids: dict[str, str]) -> None:
+    """Spend one day's allowance in the west and the next day's in the east, and find no third."""
+    traveller = world.account("traveller", 0)
+    west = Limits(None, SpendingLimit.of(3, Period.DAY, -480))
+    east = Limits(None, SpendingLimit.of(3, Period.DAY, 345))
+    _run(world, OpenAccount(traveller, "USD", 50, limits=west))
+    _run(world, transfer(traveller, ids["bob"], 3, "at-home"))
+    for name, limits in (("abroad", east), ("back-home", west)):
+        world.command(replace(changed(world, traveller, AccountStatus.OPEN, 50), limits=limits))
+        _run(world, transfer(traveller, ids["carol"], 3, name))
 
 
 def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:

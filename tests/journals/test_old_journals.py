@@ -39,7 +39,7 @@ from tests.writer.world import Cores
 RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("*.jsonl"), key=format_of)}
 _NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAPHY)
 """A choreography has events of its own, which name no protocol."""
-_RENAMED = {"reference": "memo", "references": "memos"}
+_RENAMED = {"reference": "memo", "references": "memos", "per": "calendar"}
 """Today's names of fields that recordings describe by an earlier one. Journals store no names."""
 _FirstEvent = TransferCompleted | TransferRejected | TransferSent | TransferStarted
 of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=RECORDINGS)

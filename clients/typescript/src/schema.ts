@@ -31,6 +31,7 @@ export interface paths {
          *
          *     `null` removes `max_balance` or `spending_limit`. Either may be set below what the account has
          *     or has spent. Changing a spending limit's `amount` keeps `spent`; changing its `per` resets it.
+         *     With a new `utc_offset`, what was spent counts until the same day or month ends at that offset.
          *
          *     A change has no idempotency key, so a retry could undo someone else's later change. If the
          *     outcome is unknown, retrieve the account before you send the change again.
@@ -788,7 +789,7 @@ export interface components {
         };
         /**
          * SpendingLimit
-         * @description What an account may spend in each UTC day or month.
+         * @description What an account may spend in each calendar day or month.
          */
         SpendingLimit: {
             /**
@@ -798,6 +799,8 @@ export interface components {
             amount: string;
             /** @enum {unknown} */
             per: "day" | "month";
+            /** @description Where days begin, such as `+09:00`. Absent for UTC. */
+            utc_offset?: string;
         };
         /**
          * AccountPending
@@ -849,7 +852,7 @@ export interface components {
         };
         /**
          * SpendingLimitRequest
-         * @description What an account may spend in each UTC day or month.
+         * @description What an account may spend in each calendar day or month.
          */
         SpendingLimitRequest: {
             /**
@@ -859,6 +862,11 @@ export interface components {
             amount: string;
             /** @enum {unknown} */
             per: "day" | "month";
+            /**
+             * @description Days and months begin at midnight at this fixed offset, from `-12:00` to `+14:00`. A new limit defaults to `+00:00`, and a change that omits the offset keeps it.
+             * @example +09:00
+             */
+            utc_offset?: string;
         };
         /**
          * AccountOutcome
@@ -977,7 +985,7 @@ export interface components {
             sequence: number;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit: components["schemas"]["SpendingLimit"] | null;
-            /** @description What counts against `spending_limit` in this UTC day or month. null without a limit, and for a point in time. */
+            /** @description What counts against `spending_limit` in this day or month. null without a limit, and for a point in time. */
             spent: string | null;
             /**
              * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
@@ -3476,7 +3484,7 @@ export interface components {
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_sources" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "no_stream_leader" | "server_unhealthy" | "backup_failing" | "low_disk" | "clock_skew" | "low_memory" | "history_downloading" | "jwks_stale" | "jwks_unavailable";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_sources" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "invalid_utc_offset" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "no_stream_leader" | "server_unhealthy" | "backup_failing" | "low_disk" | "clock_skew" | "low_memory" | "history_downloading" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -3626,6 +3634,18 @@ export interface operations {
                     };
                 };
             };
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example upgrade_not_finalized */
+                        code?: string;
+                    };
+                };
+            };
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
@@ -3729,6 +3749,18 @@ export interface operations {
                          * @example account_changed
                          * @example account_in_use
                          */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example upgrade_not_finalized */
                         code?: string;
                     };
                 };
@@ -3837,6 +3869,18 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["AccountOutcome"][];
                     "application/x-ndjson": components["schemas"]["AccountOutcome"];
+                };
+            };
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example upgrade_not_finalized */
+                        code?: string;
+                    };
                 };
             };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */

@@ -276,7 +276,7 @@ test("refunds stop at the payment, and a forced debit passes the funds check", a
 
 test("null removes a limit, and an omitted one stays", async () => {
   const { payee } = await twoAccounts();
-  const spending_limit = { amount: "5.00", per: "day" } as const;
+  const spending_limit = { amount: "5.00", per: "day", utc_offset: "+09:00" } as const;
   await wallet.changeAccount(payee, { max_balance: "0", spending_limit });
   const changed = await wallet.changeAccount(payee, { max_balance: null });
   assert.deepEqual([changed.max_balance, changed.spending_limit], [null, spending_limit]);

@@ -3,8 +3,9 @@
 A limit may be set below what an account has or has spent, so exceeding one is no finding in itself:
 only accepting more is. A payment that is in flight when a limit is set does not count against it.
 
-    spending limit    A debit or a hold counts in the *window*, the UTC day or month, in which it is
+    spending limit    A debit or a hold counts in the *window*, the day or month, in which it is
                       accepted. If it fails or is released, that same window gets the amount back.
+                      If a new UTC offset turns the date back, the latest window goes on counting.
     maximum balance   A credit needs *room*. Room is taken by the posted balance, by credits that
                       are reserved, and by debits that may still be returned.
 
@@ -23,7 +24,15 @@ from contracts.coordination import CREDIT_STEPS, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages import events
 from contracts.messages.batches import SentRange
-from contracts.messages.commands import NO_LIMITS, CountedRefund, Limits, Period, Refund, is_forced
+from contracts.messages.commands import (
+    NO_LIMITS,
+    CountedRefund,
+    Limits,
+    Period,
+    Refund,
+    SpendingLimit,
+    is_forced,
+)
 from ewallet.audit.batches import Batch, Changes
 from ewallet.audit.books import Books
 from ewallet.audit.context import Context
@@ -31,6 +40,7 @@ from ewallet.audit.findings import ViolationError
 from ewallet.audit.payments.branches import FIRST_CREDITS, FIRST_DEBITS, PAYING
 from ewallet.audit.payments.transactions import Transactions
 
+_MINUTE_MS: Final = 60_000
 _DAY_MS: Final = 86_400_000
 _KEEPS_ROOM_FORMAT: Final = 10
 """The journal format from which a posted debit keeps its room until it is settled."""
@@ -39,7 +49,7 @@ _Transaction = events.TransactionCompleted | events.TransactionBegun
 
 
 class Window(Struct):
-    """What an account has spent in one UTC day or month."""
+    """What an account has spent in one calendar day or month."""
 
     number: int
     """Of days or months since 1970."""
@@ -54,7 +64,7 @@ class _Account(Struct):
     account_id: str
     limits: Limits
     window: Window | None = None
-    """The latest window of its spending limit, if one was opened."""
+    """The latest window in which its spending limit has counted a debit."""
     reserved_minor: int = 0
     """Credits that were accepted, and are neither posted nor released."""
     unsettled_minor: int = 0
@@ -255,7 +265,7 @@ class AccountLimits:
     def _place_hold(self, at: Context, event: events.HoldPlaced) -> None:
         """Check a hold. It needs only the allowance that a hold it replaces does not pass on."""
         account = self._find(event.account_id)
-        window = _advance_window(account, at) if account else None
+        window = _window_at(account, at) if account else None
 
         # Take over the parts of the hold that is replaced.
         parts: list[_Spent] = []
@@ -272,7 +282,7 @@ class AccountLimits:
         increase_minor = event.amount_minor - passed_on_minor
         if increase_minor > 0:
             self._debit(at, event.account_id, increase_minor)
-            parts.append(_Spent(window, increase_minor))
+            parts.append(_Spent(self.window_of(event.account_id), increase_minor))
         else:
             _release_parts(parts, -increase_minor)
         if window is not None:
@@ -308,15 +318,12 @@ class AccountLimits:
         account = self._find(account_id)
         if account is None:
             return
-        window = _advance_window(account, at)
-        if window is None:
-            return
-        excess_minor = _overspent_minor(account, amount_minor)
+        excess_minor = _overspent_minor(account, at, amount_minor)
         if excess_minor > 0 and not may_exceed:
             detail = f"{account_id} passes its spending limit by {excess_minor} minor units"
             raise ViolationError("limit", detail)
-        window.spent_minor += amount_minor
-        if key is not None:
+        window = _count(account, at, amount_minor)
+        if window is not None and key is not None:
             self.give_back_on_failure(window, amount_minor, key)
 
     def give_back_on_failure(self, window: Window, amount_minor: int, key: IdempotencyKey) -> None:
@@ -371,13 +378,9 @@ class AccountLimits:
     # --- batches ---
 
     def allow_batch(self, at: Context, changes: Changes) -> bool:
-        """Return whether a batch's sums are within all limits, whatever its order.
-
-        This counts nothing, but it does open the windows of the batch's time.
-        """
+        """Return whether a batch's sums are within all limits, whatever its order."""
         for account, paid_minor, received_minor in self._with_limits(changes):
-            _advance_window(account, at)
-            if _overspent_minor(account, paid_minor) > 0:
+            if _overspent_minor(account, at, paid_minor) > 0:
                 return False
             if self._overfilled_minor(account, at, received_minor) > 0:
                 return False
@@ -386,8 +389,7 @@ class AccountLimits:
     def count_batch(self, at: Context, changes: Changes) -> None:
         """Count the debits of a batch that is allowed."""
         for account, paid_minor, _ in self._with_limits(changes):
-            if window := _advance_window(account, at):
-                window.spent_minor += paid_minor
+            _count(account, at, paid_minor)
 
     def keep_room_for_batch(self, batch: Batch, ranges: Iterable[SentRange]) -> None:
         """Keep room for the debits that an allowed batch puts into outboxes."""
@@ -460,29 +462,44 @@ def _release_parts(parts: list[_Spent], released_minor: int) -> None:
             parts.append(_Spent(part.window, part.amount_minor - taken_minor))
 
 
-def _overspent_minor(account: _Account, amount_minor: int) -> int:
-    """Return by how much a debit would pass the spending limit in the latest window, or 0."""
+def _overspent_minor(account: _Account, at: Context, amount_minor: int) -> int:
+    """Return by how much a debit would pass the spending limit, or 0."""
     limit = account.limits.spending
-    if limit is None or account.window is None or amount_minor <= 0:
+    window = _window_at(account, at)
+    if limit is None or window is None or amount_minor <= 0:
         return 0
-    return max(account.window.spent_minor + amount_minor - limit.amount_minor, 0)
+    return max(window.spent_minor + amount_minor - limit.amount_minor, 0)
 
 
-def _advance_window(account: _Account, at: Context) -> Window | None:
-    """Return the window of an event, opening it if necessary; None without a spending limit."""
+def _count(account: _Account, at: Context, amount_minor: int) -> Window | None:
+    """Count a debit, and return its window; None if there is nothing to count.
+
+    Only a debit replaces the latest window. Until then, a new UTC offset can return to its date.
+    """
+    window = _window_at(account, at)
+    if window is None or amount_minor == 0:
+        return None
+    window.spent_minor += amount_minor
+    account.window = window
+    return window
+
+
+def _window_at(account: _Account, at: Context) -> Window | None:
+    """Return the window of an event, which may be a new one; None without a spending limit."""
     limit = account.limits.spending
     if limit is None:
         return None
-    number = window_number(limit.per, at.at_ms)
+    number = window_number(limit, at.at_ms)
     if account.window is None or account.window.number < number:
-        account.window = Window(number, first_sequence=at.sequence)
+        return Window(number, first_sequence=at.sequence)
     return account.window
 
 
-def window_number(period: Period, at_ms: int) -> int:
-    """Return the number of UTC days or months from 1970 to a time, Unix ms."""
-    day = at_ms // _DAY_MS
-    return _month_of(day) if period is Period.MONTH else day
+def window_number(limit: SpendingLimit, at_ms: int) -> int:
+    """Return the number of a limit's days or months from 1970 to a time, Unix ms."""
+    local_ms = at_ms + limit.utc_offset_minutes * _MINUTE_MS
+    day = local_ms // _DAY_MS
+    return _month_of(day) if limit.per is Period.MONTH else day
 
 
 @lru_cache(maxsize=4)

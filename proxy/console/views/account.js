@@ -219,7 +219,7 @@ export class AccountView {
 
   #change = async (event) => {
     event.preventDefault();
-    const body = withLimits(Object.fromEntries(new FormData(event.target)));
+    const body = withLimits(Object.fromEntries(new FormData(event.target)), this.#account);
     // Sent only once: a change has no idempotency key, so a retry could undo someone else's later change.
     const response = await request("PATCH", accountPath(this.#id), { body }).catch((error) => {
       if (!(error instanceof UnreachableError)) throw error;

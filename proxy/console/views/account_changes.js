@@ -14,7 +14,8 @@ const SETTINGS = {
   owner: ["Owner", (owner) => html`<bdi>${owner}</bdi>`],
   overdraft_limit: ["Overdraft limit", (limit) => funds({ overdraft_limit: limit }, "overdraft_limit")],
   max_balance: ["Maximum balance", amount],
-  spending_limit: ["Spending limit", (limit) => `${amount(limit.amount)} a ${limit.per}`],
+  spending_limit: ["Spending limit", (limit) =>
+    `${amount(limit.amount)} a ${limit.per}${limit.utc_offset ? ` (UTC${limit.utc_offset})` : ""}`],
   metadata: ["Metadata", (metadata) => (Object.keys(metadata).length > 0 ? memo({ metadata }) : "none")],
 };
 

@@ -112,7 +112,10 @@ def _request(market: Market, rng: Random, key: str, payments: list[Transaction])
 
 
 def _change(market: Market, rng: Random, name: str) -> Command:
-    spending = SpendingLimit(rng.choice([20, 60]), rng.choice([Period.DAY, *Period]))
+    offset_minutes = (0, 345, -480)[sum(map(len, market.journals.values())) % 3]
+    spending = SpendingLimit.of(
+        rng.choice([20, 60]), rng.choice([Period.DAY, *Period]), offset_minutes
+    )
     limits = Limits(rng.choice([None, 40, 120]), rng.choice([None, spending, spending]))
     status = AccountStatus.FROZEN if rng.random() < 0.15 else AccountStatus.OPEN
     return replace(changed(market, market.ids[name], status, 0, name), limits=limits)

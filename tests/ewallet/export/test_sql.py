@@ -97,7 +97,7 @@ async def test_a_copy_with_an_earlier_versions_columns_says_how_to_rebuild(tmp_p
     await catch_up(file, broker, 1)
     with duckdb.connect(file) as database:
         for part in ("final", "current"):
-            database.execute(f"ALTER TABLE stored.transfers_{part} DROP refund_of_transaction_id")
+            database.execute(f"ALTER TABLE stored.accounts_{part} DROP spending_limit_utc_offset")
     with pytest.raises(FatalError, match=r"Another version .* Delete .* to rebuild it"):
         await catch_up(file, broker, 1)
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from contracts.messages.commands import Force, LinkedTransfer, Transaction
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import submit
 
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.server
 
 DAILY = {"amount": "30.00", "per": "day"}
 LIMITS = {"max_balance": "50.00", "spending_limit": DAILY}
+IN_SEOUL = DAILY | {"utc_offset": "+09:00"}
 FROM_ANN = {"from_account_id": "ann", "to_account_id": "bob"}
 
 
@@ -50,6 +52,67 @@ async def test_an_account_opens_with_limits_and_a_retry_must_repeat_them(
     listed = (await wallet.get("/wallet/accounts"))["body"]["accounts"]
     assert [each["spent"] for each in listed] == [None, None, "0.00", "0.00", None]
     assert limits_of(listed[3]) == LIMITS == limits_of((await events(wallet, "account"))[-1])
+
+
+async def test_a_change_keeps_an_omitted_offset_until_the_limit_is_removed(
+    wallet: HttpWallet,
+) -> None:
+    for sent, shown in (
+        (IN_SEOUL, IN_SEOUL),
+        (DAILY | {"per": "month"}, IN_SEOUL | {"per": "month"}),
+        (DAILY | {"utc_offset": "+00:00"}, DAILY),
+        (IN_SEOUL, IN_SEOUL),
+        (None, None),
+        (DAILY, DAILY),
+    ):
+        assert (await call(wallet, "PATCH", "ann", spending_limit=sent))["spending_limit"] == shown
+        assert (await events(wallet, "account"))[-1]["spending_limit"] == shown
+
+
+async def test_only_a_fixed_offset_that_exists_on_earth_is_valid(wallet: HttpWallet) -> None:
+    for offset in (
+        "Asia/Seoul",
+        "09:00",
+        "+9:00",
+        "+09:60",
+        "+14:01",
+        "-12:01",
+        "+09:00\n",
+        9,
+        None,
+    ):
+        body = await call(wallet, "PATCH", "ann", spending_limit={**DAILY, "utc_offset": offset})
+        assert [each["field"] for each in body["errors"]] == ["spending_limit.utc_offset"]
+
+
+async def test_an_offset_is_journaled_only_once_the_upgrade_is_finalized(
+    wallet: HttpWallet,
+) -> None:
+    opening = {"currency": "USD", "spending_limit": IN_SEOUL}
+
+    async def statuses() -> list[int]:
+        found = []
+        for method, path, body in (
+            ("PUT", "/eve", opening),
+            ("PATCH", "/ann", {"spending_limit": IN_SEOUL}),
+            ("POST", "", [{"account_id": "fay", **opening}]),
+        ):
+            async with wallet.client.request(
+                method, f"/wallet/accounts{path}", json=body
+            ) as response:
+                found.append(response.status)
+        return found
+
+    wallet.gateway.cluster_version.active = OLDEST_COMPATIBLE
+    in_utc = await call(wallet, "PATCH", "ann", spending_limit=DAILY | {"utc_offset": "+00:00"})
+    assert in_utc["spending_limit"] == DAILY
+    before = await events(wallet, "account")
+    assert await statuses() == [503, 503, 503]
+    assert await events(wallet, "account") == before
+
+    wallet.gateway.cluster_version.active = RELEASE
+    assert await statuses() == [201, 200, 200]
+    assert (await call(wallet, "GET", "fay"))["spending_limit"] == IN_SEOUL
 
 
 async def test_a_change_keeps_an_omitted_limit_and_null_removes_one(wallet: HttpWallet) -> None:

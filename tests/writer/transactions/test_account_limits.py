@@ -212,7 +212,7 @@ def test_a_window_is_a_utc_day_or_month(at: str, period: Period, end: str) -> No
         round(datetime.fromisoformat(each).replace(tzinfo=UTC).timestamp() * 1_000)
         for each in (at, end)
     )
-    assert window_end_ms(period, at_ms) == end_ms
+    assert window_end_ms(SpendingLimit(0, period), at_ms) == end_ms
 
 
 @pytest.mark.parametrize("way", WAYS)
