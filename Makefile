@@ -34,7 +34,7 @@ CORES = $(shell getconf _NPROCESSORS_ONLN)
 WORKERS ?= $$((2 * $(CORES)))
 
 .PHONY: help install site workflow
-.PHONY: up demo test test-slow test-all unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
+.PHONY: up demo app test test-slow test-all unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
 # pip would compile every module serially; Python compiles only the imported ones, on demand.
@@ -81,6 +81,9 @@ up: $(RUN)              ## install and run the whole wallet on this machine, unt
 demo: $(RUN)            ## a throwaway wallet under load, with failovers, until Ctrl-C: make demo OPTIONS="--seconds 60"
 	$(BIN)/python -u examples/demo.py $(OPTIONS)
 
+app: $(RUN)             ## the example wallet app on a wallet of its own, until Ctrl-C: make app OPTIONS="--port 9000"
+	$(BIN)/python -u -m examples.wallet_app $(OPTIONS)
+
 # Collect the tests once, or each of pytest's workers would compile them. The workers report errors.
 $(PYC): $(DEV)
 	$(BIN)/pytest --collect-only --quiet --ignore tests/browser >/dev/null || true
@@ -123,7 +126,7 @@ coverage: $(DEV)      ## branch coverage of `make test-all`, subprocesses includ
 	$(BIN)/coverage report
 	$(BIN)/coverage html
 
-browser: $(DEV)       ## the console in a real browser, which is installed if missing
+browser: $(DEV)       ## the console and the example app in a real browser, which is installed if missing
 	tests/browser/provide-chromium
 	tests/provide-program nginx deb:nginx
 	$(BIN)/pytest -m browser tests/browser --numprocesses $$((3 * $(CORES) / 2)) --dist loadgroup

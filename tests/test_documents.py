@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from textwrap import indent
 
 import pytest
 
@@ -38,6 +39,16 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 def _anchor(title: str) -> str:
     return "#" + re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
+
+
+def test_the_tutorials_code_is_quoted_from_the_example_app() -> None:
+    page = ROOT / "docs" / "guide" / "wallet-app.md"
+    text = page.read_text()
+    quotes = re.findall(r"(?s)\]\((\S+)\):\n\n```\w+\n(.*?)```", text)
+    assert len(quotes) == len(CODE_BLOCK.findall(text)) - text.count("```sh\n") > 0
+    for link, quote in quotes:
+        source = (page.parent / link).read_text()
+        assert any("\n" + indent(quote, " " * width) in source for width in (0, 4, 8)), quote
 
 
 def test_documents_name_files_that_exist() -> None:

@@ -47,8 +47,8 @@ IN_PYTHON: Final = {
 NEED_PROCESSES: Final = ("live-balances", "audit")
 """The wallet of `run_wallet` is cheaper, but has no subscriptions and no data folder."""
 READ_THE_BACKUP: Final = ("sql", "finance")
-TESTED_ELSEWHERE: Final = ("recipes", "testing", "go-and-java")
-"""See test_recipes.py, tests/client/test_testing_guide.py and tests/go_java."""
+TESTED_ELSEWHERE: Final = ("recipes", "testing", "go-and-java", "wallet-app")
+"""See test_recipes.py, tests/client/test_testing_guide.py, tests/go_java and tests/browser."""
 
 NOT_RUN: Final = ("make ", ".venv/bin/pip install ", ".venv/bin/ewallet webhooks https://")
 """These install the wallet, or need the reader's own server."""

@@ -1,0 +1,47 @@
+"""A customer's activity: the wallet's statement, with the names and notes that only the app has."""
+
+from sqlite3 import Row
+from typing import Any
+
+from .customers import Customers
+from .payments import Payments
+
+LINES = 50
+
+
+async def history(customers: Customers, payments: Payments, me: str) -> list[dict[str, Any]]:
+    """Return the latest lines, newest first. Only a line that moved money has a `direction`."""
+    # Read first, so that a payment that completes meanwhile is in at least one of the two lists.
+    not_completed = payments.not_completed(me, LINES)
+    statement = await payments.wallet.entries(me, limit=LINES)
+    entries = statement["entries"]
+    refunded = {each["refund_of"]["transaction_id"] for each in entries if "refund_of" in each}
+    lines = []
+    for entry in entries:
+        payment_id = entry["transaction_id"].removesuffix(":outcome")
+        line = describe(payments.visible_to(me, payment_id))
+        line["name"] = customers.name_of(entry["counterparty_id"])
+        line["amount"] = entry["amount"]
+        line["direction"] = entry["direction"]
+        line["at"] = entry["at"]
+        line["is_refunded"] = entry["transaction_id"] in refunded
+        lines.append(line)
+
+    booked = {entry["transaction_id"] for entry in entries}
+    for payment in not_completed:
+        if payment["id"] not in booked:
+            line = describe(payment)
+            line["name"] = customers.name_of(payment["payee"])
+            line["at"] = payment["created_at"]
+            lines.append(line)
+    return sorted(lines, key=lambda line: line["at"], reverse=True)[:LINES]
+
+
+def describe(payment: Row | None) -> dict[str, Any]:
+    """Return what the page may know of a payment. An operator's own transfer has no record."""
+    if payment is None:
+        return {"kind": "adjustment", "state": "completed"}
+    shown = {name: payment[name] for name in ("id", "kind", "amount", "note", "state")}
+    if payment["state"] == "failed":
+        shown["reason"] = payment["reason"]
+    return shown

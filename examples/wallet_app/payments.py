@@ -1,0 +1,198 @@
+"""All that moves money.
+
+No transaction spans SQLite, the wallet and a bank. So a payment is first recorded as `pending`, and
+then carried out in steps that are each idempotent. After a crash or a timeout, its steps simply run
+again from the start. Two runs at once are safe too.
+
+    pending ──▶ completed
+            ├─▶ failed     the payer has her money
+            └─▶ review     a person must look at it
+"""
+
+import asyncio
+import logging
+import sqlite3
+from dataclasses import asdict, dataclass
+from sqlite3 import Row
+from typing import Literal
+from uuid import uuid4
+
+from ewallet_client import AsyncWalletClient, ConflictError, RejectedError, WalletError
+from ewallet_client.types import RefundOf
+
+from .errors import InvalidRequestError
+from .pretend import Behaviour, PretendProvider
+
+log = logging.getLogger(__name__)
+
+CURRENCY = "USD"
+CARDS = "app:cards"
+CLEARING = "app:clearing"
+BANK = "app:bank"
+RETRY_S = 2
+
+
+@dataclass
+class Order:
+    """What a customer asks for. `payer` and `payee` are account ids."""
+
+    kind: Literal["top-up", "send", "refund", "withdrawal"]
+    payer: str
+    payee: str
+    amount: str
+    note: str = ""
+    refund_of: str | None = None
+    pretend: Behaviour | None = None
+
+
+class DeclinedError(Exception):
+    """A definite no from the wallet, the card processor or the bank. The message is a code."""
+
+
+class StuckError(Exception):
+    """The wallet won't let a withdrawal leave the clearing account. The message is its code."""
+
+
+@dataclass
+class Payments:
+    """Records payments, and carries each out exactly once."""
+
+    db: sqlite3.Connection
+    wallet: AsyncWalletClient
+    cards: PretendProvider
+    bank: PretendProvider
+
+    async def open_accounts(self) -> None:
+        """Open the app's own accounts, unless they exist."""
+        await self.wallet.open_account(CARDS, CURRENCY, overdraft_limit="unlimited")
+        await self.wallet.open_account(CLEARING, CURRENCY)
+        await self.wallet.open_account(BANK, CURRENCY)
+
+    async def pay(self, customer: str, request_id: str, order: Order) -> Row:
+        """Make a payment, or find the one that this request has made. It may still be pending."""
+        payment = self.record(customer, request_id, order)
+        if payment["state"] == "pending":
+            await self.settle(payment)
+        return self.of_request(customer, request_id)
+
+    def record(self, customer: str, request_id: str, order: Order) -> Row:
+        """Store an order under a new payment id, unless its request is a repeat."""
+        fields = asdict(order)
+        self.db.execute(
+            """
+            INSERT INTO payments
+            (id, customer, request_id, kind, payer, payee, amount, note, refund_of, pretend) VALUES
+            (:id, :customer, :request, :kind, :payer, :payee, :amount, :note, :refund_of, :pretend)
+            ON CONFLICT (customer, request_id) DO NOTHING
+            """,
+            {"id": str(uuid4()), "customer": customer, "request": request_id, **fields},
+        )
+        payment = self.of_request(customer, request_id)
+        if any(payment[name] != value for name, value in fields.items()):
+            raise InvalidRequestError("This request was for another payment. Check your activity.")
+        return payment
+
+    async def settle(self, payment: Row) -> None:
+        """Run a payment's steps, and store its outcome if that is known."""
+        try:
+            match payment["kind"]:
+                case "top-up":
+                    await self.top_up(payment)
+                case "withdrawal":
+                    await self.withdraw(payment)
+                case _:
+                    await self.book(payment)
+        except DeclinedError as error:
+            self.finish(payment, "failed", str(error))
+        except (ConflictError, StuckError) as error:
+            log.exception("Payment %s needs a person.", payment["id"])
+            self.finish(payment, "review", str(error))
+        except (WalletError, TimeoutError) as error:
+            log.warning("Payment %s stays pending: %s", payment["id"], error)
+        else:
+            self.finish(payment, "completed")
+
+    async def keep_settling(self) -> None:
+        """Retry the pending payments, including those that a crash has left behind."""
+        while True:
+            try:
+                pending = self.db.execute("SELECT * FROM payments WHERE state = 'pending'")
+                await asyncio.gather(*map(self.settle, pending.fetchall()))
+            except Exception:
+                log.exception("Not all pending payments could be settled. They will be retried.")
+            await asyncio.sleep(RETRY_S)
+
+    async def top_up(self, payment: Row) -> None:
+        """Charge the card, and then credit the customer."""
+        if not await self.cards.execute(payment["id"], payment["amount"], payment["pretend"]):
+            raise DeclinedError("card_declined")
+        try:
+            await self.book(payment)
+        except DeclinedError:
+            await self.cards.reverse(payment["id"])
+            raise
+
+    async def withdraw(self, payment: Row) -> None:
+        """Move the money to the clearing account, ask the bank, and book its response."""
+        await self.book(payment)
+        amount = payment["amount"]
+        is_paid = await self.bank.execute(payment["id"], amount, payment["pretend"])
+        # Both outcomes share this id, so the wallet books at most one of them.
+        outcome_id = f"{payment['id']}:outcome"
+        try:
+            if is_paid:
+                await self.move(CLEARING, BANK, amount, outcome_id)
+            else:
+                await self.move(CLEARING, payment["payer"], amount, outcome_id, payment["id"])
+        except DeclinedError as error:
+            raise StuckError(str(error)) from error
+        if not is_paid:
+            raise DeclinedError("bank_rejected")
+
+    async def book(self, payment: Row) -> None:
+        """Move a payment's amount from its payer to its payee."""
+        await self.move(
+            payment["payer"],
+            payment["payee"],
+            payment["amount"],
+            payment["id"],
+            payment["refund_of"],
+        )
+
+    async def move(
+        self, payer: str, payee: str, amount: str, transaction_id: str, refund_of: str | None = None
+    ) -> None:
+        """Make a transfer. Raise DeclinedError only if this id has paid nothing, and never will."""
+        original = RefundOf(from_account_id=payee, transaction_id=refund_of) if refund_of else None
+        try:
+            await self.wallet.transfer(
+                payer, payee, amount, CURRENCY, transaction_id, refund_of=original
+            )
+        except RejectedError as error:
+            if error.is_decided:
+                raise DeclinedError(error.code) from error
+            raise  # a revoked key, for example, says nothing about an earlier attempt
+
+    def finish(self, payment: Row, state: str, reason: str | None = None) -> None:
+        """Store a pending payment's outcome."""
+        update = "UPDATE payments SET state = ?, reason = ? WHERE id = ? AND state = 'pending'"
+        self.db.execute(update, [state, reason, payment["id"]])
+
+    def of_request(self, customer: str, request_id: str) -> Row:
+        """Return the payment that a request has recorded."""
+        query = "SELECT * FROM payments WHERE customer = ? AND request_id = ?"
+        payment: Row = self.db.execute(query, [customer, request_id]).fetchone()
+        return payment
+
+    def visible_to(self, customer: str, payment_id: str) -> Row | None:
+        """Return a payment, but only to its payer or its payee."""
+        query = "SELECT * FROM payments WHERE id = ? AND ? IN (payer, payee)"
+        return next(self.db.execute(query, [payment_id, customer]), None)
+
+    def not_completed(self, customer: str, limit: int) -> list[Row]:
+        """Return a customer's latest payments that are pending, failed or under review."""
+        query = """
+            SELECT * FROM payments WHERE customer = ? AND state != 'completed'
+            ORDER BY created_at DESC LIMIT ?
+        """
+        return self.db.execute(query, [customer, limit]).fetchall()

@@ -1,0 +1,33 @@
+-- Everything personal is here, where it can be erased. Balances are only in the wallet.
+
+CREATE TABLE IF NOT EXISTS customers (
+    account_id    TEXT PRIMARY KEY,
+    name          TEXT NOT NULL UNIQUE COLLATE NOCASE,
+    salt          BLOB NOT NULL,
+    password_hash BLOB NOT NULL
+);
+
+CREATE TABLE IF NOT EXISTS sessions (
+    secret_hash BLOB PRIMARY KEY,
+    account_id  TEXT NOT NULL,
+    expires_at  REAL NOT NULL
+);
+
+CREATE TABLE IF NOT EXISTS payments (
+    id         TEXT PRIMARY KEY, -- its id in the wallet, and at the card processor or the bank
+    customer   TEXT NOT NULL,    -- the account of the customer who asked for it
+    request_id TEXT NOT NULL,    -- chosen by her page, and the same in every repeat
+    kind       TEXT NOT NULL,    -- top-up, send, refund or withdrawal
+    payer      TEXT NOT NULL,
+    payee      TEXT NOT NULL,
+    amount     TEXT NOT NULL,
+    note       TEXT NOT NULL,
+    refund_of  TEXT,
+    pretend    TEXT,             -- a real app names the card or the bank account here
+    state      TEXT NOT NULL DEFAULT 'pending', -- then completed, failed or review
+    reason     TEXT,
+    created_at TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ')),
+    UNIQUE (customer, request_id)
+);
+
+CREATE INDEX IF NOT EXISTS pending_payments ON payments (state) WHERE state = 'pending';

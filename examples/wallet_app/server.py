@@ -1,0 +1,209 @@
+"""The HTTP routes. They decide who may ask for what; the wallet decides whether she can pay."""
+
+import logging
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, TypeVar
+from uuid import UUID
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+from msgspec import Meta, Struct
+
+from ewallet_client import WalletError
+
+from .customers import SESSION_S, Customers
+from .errors import InvalidRequestError
+from .history import describe, history
+from .payments import CARDS, CLEARING, Order, Payments
+from .pretend import Behaviour
+from .tokens import Tokens
+
+log = logging.getLogger(__name__)
+
+STATIC = Path(__file__).parent / "static"
+COOKIE = "wallet-app-session"
+
+Form = TypeVar("Form")
+Amount = Annotated[str, Meta(pattern=r"\A(0|[1-9][0-9]{0,6})(\.[0-9]{1,2})?\Z")]
+
+
+class Credentials(Struct):
+    """A sign-up or a sign-in."""
+
+    name: Annotated[str, Meta(pattern=r"\A[A-Za-z0-9]{2,20}\Z")]
+    password: Annotated[str, Meta(min_length=8, max_length=200)]
+
+
+class ProviderForm(Struct):
+    """A top-up or a withdrawal."""
+
+    request_id: UUID
+    amount: Amount
+    pretend: Behaviour
+
+
+class SendForm(Struct):
+    """A payment to the friend whose name is `to`."""
+
+    request_id: UUID
+    amount: Amount
+    to: str
+    note: Annotated[str, Meta(max_length=140)] = ""
+
+
+class RefundForm(Struct):
+    """A full refund of a payment from a friend."""
+
+    request_id: UUID
+    payment_id: str
+
+
+@dataclass
+class Server:
+    """Serves the page at `origins`, such as https://app.example, and its API."""
+
+    customers: Customers
+    payments: Payments
+    tokens: Tokens
+    origins: list[str]
+    subscribe_url: str
+
+    def application(self) -> web.Application:
+        """Return the aiohttp application."""
+        app = web.Application(middlewares=[self.guard])
+        app.router.add_get("/", self.page)
+        app.router.add_static("/static", STATIC)
+        app.router.add_get("/api/home", self.home)
+        app.router.add_get("/api/token", self.token)
+        app.router.add_post("/api/sign-up", self.sign_up)
+        app.router.add_post("/api/sign-in", self.sign_in)
+        app.router.add_post("/api/sign-out", self.sign_out)
+        app.router.add_post("/api/top-up", self.top_up)
+        app.router.add_post("/api/send", self.send)
+        app.router.add_post("/api/refund", self.refund)
+        app.router.add_post("/api/withdrawal", self.withdraw)
+        return app
+
+    @web.middleware
+    async def guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Reject cross-site requests, turn errors into responses, and add security headers."""
+        is_write = request.method not in {"GET", "HEAD"}
+        if is_write and request.headers.get("Origin") not in self.origins:
+            raise web.HTTPForbidden(text=f"Open the app at {self.origins[0]}.")
+        try:
+            response = await handler(request)
+        except InvalidRequestError as error:
+            response = web.Response(status=422, text=str(error))
+        except WalletError as error:
+            log.warning("A request to the wallet failed: %s", error)
+            response = web.Response(status=503, text="The wallet is unavailable. Try again.")
+        response.headers["Cache-Control"] = "no-store"
+        response.headers["X-Content-Type-Options"] = "nosniff"
+        response.headers["Content-Security-Policy"] = (
+            f"default-src 'self'; connect-src 'self' {self.subscribe_url}; img-src data:;"
+            " frame-ancestors 'none'"
+        )
+        return response
+
+    def signed_in(self, request: web.Request) -> str:
+        """Return the id of the session's account."""
+        account_id = self.customers.in_session(request.cookies.get(COOKIE, ""))
+        if account_id is None:
+            raise web.HTTPUnauthorized(text="Sign in first.")
+        return account_id
+
+    async def page(self, _request: web.Request) -> web.FileResponse:
+        """Return the app's only page."""
+        return web.FileResponse(STATIC / "index.html")
+
+    async def sign_up(self, request: web.Request) -> web.Response:
+        """Create a customer, and sign her in."""
+        form = await read(request, Credentials)
+        return self.welcome(await self.customers.sign_up(form.name, form.password))
+
+    async def sign_in(self, request: web.Request) -> web.Response:
+        """Sign a customer in."""
+        form = await read(request, Credentials)
+        return self.welcome(await self.customers.sign_in(form.name, form.password))
+
+    def welcome(self, account_id: str) -> web.Response:
+        """Start a session, in a cookie that scripts can't read."""
+        response = web.json_response({})
+        response.set_cookie(
+            COOKIE,
+            self.customers.start_session(account_id),
+            max_age=SESSION_S,
+            httponly=True,
+            samesite="Strict",
+            secure=self.origins[0].startswith("https:"),
+        )
+        return response
+
+    async def sign_out(self, request: web.Request) -> web.Response:
+        """End the session."""
+        self.customers.end_session(request.cookies.get(COOKIE, ""))
+        return web.json_response({})
+
+    async def home(self, request: web.Request) -> web.Response:
+        """Return the customer's name, account and activity."""
+        me = self.signed_in(request)
+        lines = await history(self.customers, self.payments, me)
+        account = await self.payments.wallet.account(me)
+        name = self.customers.name_of(me)
+        return web.json_response({"name": name, "account": account, "history": lines})
+
+    async def token(self, request: web.Request) -> web.Response:
+        """Return what the page needs to watch its balance."""
+        token = self.tokens.sign(self.signed_in(request))
+        return web.json_response({"url": self.subscribe_url, "token": token})
+
+    async def top_up(self, request: web.Request) -> web.Response:
+        """Add money from a card."""
+        me = self.signed_in(request)
+        form = await read(request, ProviderForm)
+        order = Order("top-up", CARDS, me, form.amount, pretend=form.pretend)
+        return await self.pay(me, form.request_id, order)
+
+    async def send(self, request: web.Request) -> web.Response:
+        """Pay a friend."""
+        me = self.signed_in(request)
+        form = await read(request, SendForm)
+        friend = self.customers.named(form.to.strip())
+        if friend is None:
+            raise InvalidRequestError("Nobody has that name. Ask your friend to sign up first.")
+        order = Order("send", me, friend["account_id"], form.amount, note=form.note)
+        return await self.pay(me, form.request_id, order)
+
+    async def refund(self, request: web.Request) -> web.Response:
+        """Return a friend's payment."""
+        me = self.signed_in(request)
+        form = await read(request, RefundForm)
+        original = self.payments.visible_to(me, form.payment_id)
+        if original is None or original["kind"] != "send" or original["payee"] != me:
+            raise InvalidRequestError("You can refund only what a friend has sent you.")
+        order = Order("refund", me, original["payer"], original["amount"], refund_of=original["id"])
+        return await self.pay(me, form.request_id, order)
+
+    async def withdraw(self, request: web.Request) -> web.Response:
+        """Pay out to a bank account."""
+        me = self.signed_in(request)
+        form = await read(request, ProviderForm)
+        order = Order("withdrawal", me, CLEARING, form.amount, pretend=form.pretend)
+        return await self.pay(me, form.request_id, order)
+
+    async def pay(self, me: str, request_id: UUID, order: Order) -> web.Response:
+        """Respond with the payment. `200` means that it is recorded: its `state` says the rest."""
+        if Decimal(order.amount) == 0:
+            raise InvalidRequestError("Enter an amount above zero.")
+        return web.json_response(describe(await self.payments.pay(me, str(request_id), order)))
+
+
+async def read(request: web.Request, form: type[Form]) -> Form:
+    """Parse and validate a request's JSON."""
+    try:
+        return msgspec.json.decode(await request.read(), type=form)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise InvalidRequestError(f"The request is invalid: {error}") from error

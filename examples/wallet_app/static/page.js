@@ -1,0 +1,173 @@
+// The page. What customers type is only ever shown through `textContent`, never as HTML.
+
+import { RETRY_MS, call, deliver, undelivered, watch } from "./network.js";
+
+const REASONS = {
+  insufficient_funds: "You don't have enough money.",
+  spending_limit_exceeded: "That is over your daily limit.",
+  max_balance_exceeded: "The receiving wallet can't hold that much.",
+  same_account: "You can't pay yourself.",
+  refund_exceeded: "That was already refunded.",
+  card_declined: "The card was declined.",
+  bank_rejected: "The bank rejected it. Your money is back, but it counts towards the daily limit.",
+};
+const STATES = { pending: "Pending", failed: "Failed", review: "Under review: don't pay again" };
+
+const $ = (selector, parent = document) => parent.querySelector(selector);
+const money = new Intl.NumberFormat("en-US", { style: "currency", currency: "USD" }).format;
+const clock = { month: "short", day: "numeric", hour: "numeric", minute: "2-digit" };
+const whyFailed = (payment) => payment.message ?? REASONS[payment.reason] ?? "It was declined.";
+
+let accountId;
+
+// --- signing in and out ---
+
+// Tabs share the cookie, so none may carry on as the previous customer.
+const tabs = new BroadcastChannel("session");
+tabs.onmessage = () => location.reload();
+
+async function changeSession(route, body, errorLine) {
+  try {
+    await call(route, body);
+    tabs.postMessage("changed");
+    location.reload();
+  } catch (error) {
+    errorLine.textContent = error.status ? error.message : "You are offline. Try again.";
+  }
+}
+
+$("#credentials").onsubmit = (event) => {
+  event.preventDefault();
+  const body = Object.fromEntries(new FormData(event.target));
+  changeSession(event.submitter.value, body, $("#credentials .error"));
+};
+$("#sign-out").onclick = () => changeSession("sign-out", {}, $("#notice"));
+addEventListener("signed-out", () => (accountId ? location.reload() : show("#welcome")));
+
+function show(view) {
+  $("#loading").hidden = true;
+  $(view).hidden = false;
+}
+
+// --- the balance and the activity ---
+
+let refreshes = 0;
+let nextRefresh;
+
+async function refresh() {
+  clearTimeout(nextRefresh);
+  const number = ++refreshes;
+  const home = await call("home").catch((error) => ({ error }));
+  const isOutdated = number !== refreshes;
+  if (isOutdated || home.error?.status === 401) return;
+  if (home.error || home.history.some((line) => line.state === "pending")) {
+    nextRefresh = setTimeout(refresh, RETRY_MS);
+  }
+  if (home.error) return;
+  render(home);
+  if (!accountId) start(home.account);
+}
+
+function start(account) {
+  accountId = account.account_id;
+  $("#balance").textContent = money(account.balance);
+  show("#home");
+  watch(accountId, showBalance, () => showConnection("Offline"));
+  for (const { route, body } of undelivered(accountId)) pay(route, body);
+}
+
+function showBalance(balance) {
+  $("#balance").textContent = money(balance);
+  showConnection("Live");
+  refresh();
+}
+
+function showConnection(state) {
+  $("#connection").textContent = state;
+  $("#home").dataset.connection = state;
+}
+
+function render({ name, account, history }) {
+  const limit = account.spending_limit?.amount; // an operator may have removed either limit
+  $("#greeting").textContent = `Hi, ${name}`;
+  $("#spent").value = Number(limit) ? account.spent / limit : 0;
+  $("#limit").textContent = limit && `${money(account.spent)} of ${money(limit)} spent today`;
+  $("#cap").textContent = account.max_balance && `Cap ${money(account.max_balance)}`;
+  $("#history").replaceChildren(...history.map(renderLine));
+}
+
+function renderLine(line) {
+  const isCredit = line.direction === "credit";
+  const name = line.name ?? "Former customer";
+  const [symbol, title] = {
+    "top-up": ["+", "Top-up"],
+    send: [name[0], name],
+    refund: ["↩", isCredit ? `Refund from ${name}` : `Refund to ${name}`],
+    withdrawal: isCredit ? ["↩", "Withdrawal returned"] : ["↓", "Withdrawal"],
+    adjustment: ["±", "Adjustment"],
+  }[line.kind];
+  const sign = { credit: "+", debit: "−" }[line.direction] ?? "";
+  const isDeclined = line.state === "failed" && !line.direction;
+  const details = [new Date(line.at).toLocaleString("en-US", clock)];
+  if (line.state in STATES && !isCredit) details.push(STATES[line.state]);
+  else if (line.is_refunded) details.push("Refunded");
+
+  const item = $("#line").content.firstElementChild.cloneNode(true);
+  item.classList.add(line.kind, line.direction ?? line.state);
+  $(".avatar", item).textContent = symbol;
+  $(".title", item).textContent = title;
+  $(".note", item).textContent = isDeclined ? whyFailed(line) : line.note;
+  $(".detail", item).textContent = details.join(" · ");
+  $(".amount", item).textContent = sign + money(line.amount);
+  $("button", item).hidden = line.kind !== "send" || !isCredit || line.is_refunded;
+  $("button", item).onclick = () => {
+    $("#refund h2").textContent = `Refund ${money(line.amount)} to ${name}?`;
+    openSheet("refund", { payment_id: line.id });
+  };
+  return item;
+}
+
+// --- payments ---
+
+function openSheet(route, values = {}, error = "") {
+  const sheet = $(`#${route}`);
+  const requestId = crypto.randomUUID(); // made before the tap, so a double tap sends the same one
+  for (const input of sheet.querySelectorAll("input")) input.value = values[input.name] ?? "";
+  $(".error", sheet).textContent = error;
+  $(".cancel", sheet).onclick = () => sheet.close();
+  sheet.onsubmit = async (event) => {
+    event.preventDefault();
+    sheet.close();
+    const fields = Object.fromEntries(new FormData(event.target, event.submitter));
+    const payment = await pay(route, { ...fields, request_id: requestId });
+    if (payment.message) openSheet(route, fields, payment.message);
+  };
+  $("#notice").textContent = "";
+  sheet.showModal();
+}
+
+async function pay(route, body) {
+  // Until the payment is in her activity, she might think that it was lost, and enter it again.
+  $("nav").inert = true;
+  $("#notice").textContent = "Sending. We keep trying, so don't enter it again.";
+  const payment = await deliver(accountId, route, body);
+  await refresh();
+  $("#notice").textContent = {
+    completed: "Done.",
+    pending: "We have your request. Your activity shows how it goes.",
+    review: "We need to check this payment. Don't enter it again.",
+    failed: whyFailed(payment),
+  }[payment.state];
+  $("nav").inert = false;
+  return payment;
+}
+
+for (const button of document.querySelectorAll("[data-opens]")) {
+  button.onclick = () => openSheet(button.dataset.opens);
+}
+for (const input of document.querySelectorAll("[name=amount]")) {
+  input.pattern = "(0|[1-9][0-9]{0,6})([.][0-9]{1,2})?";
+  input.title = "Dollars and cents, such as 12.50";
+  input.autocomplete = "off";
+}
+refresh();

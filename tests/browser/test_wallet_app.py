@@ -1,0 +1,294 @@
+"""Two customers use the example wallet app, on bad networks and against each other."""
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from decimal import Decimal
+from pathlib import Path
+from typing import Final
+from uuid import uuid4
+
+import pytest
+from playwright.sync_api import Browser, Route, WebSocketRoute, expect
+
+from contracts.subjects import journal_stream
+from ewallet_client import RejectedError, WalletClient
+from examples.wallet_app.payments import BANK, CARDS, CLEARING
+from tests.browser.views import check_view
+from tests.browser.wallet_app import PASSWORD, App, Customer, running_app
+from tests.support.polling import until
+from tests.system.commands import ewallet
+
+pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("wallet app")]
+
+HTML: Final = '<img src=x onerror="alert(1)"><b>점심</b>'
+FAIL: Final = "SELECT raise(ABORT, 'injected')"
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
+    """The running app. After all tests, its books must verify."""
+    with running_app(tmp_path_factory.mktemp("app"), "--token-seconds=10") as app:
+        yield app
+        ewallet("verify", f"--data-dir={app.data / 'wallet'}")
+
+
+@pytest.fixture(autouse=True)
+def platform(app: App) -> Iterator[WalletClient]:
+    """A client with the app's key. After each test, the wallet must agree with both providers."""
+
+    def paid(provider: str) -> Decimal:
+        rows = app.sql(provider, "SELECT amount FROM orders WHERE state = 'paid'")
+        return sum((Decimal(amount) for (amount,) in rows), Decimal(0))
+
+    with WalletClient(app.wallet_url, key=(app.data / "api-key").read_text().strip()) as wallet:
+        yield wallet
+        until_settled(app)
+        balances = [Decimal(wallet.account(each)["balance"]) for each in (CARDS, CLEARING, BANK)]
+        assert balances == [-paid("pretend-cards"), 0, paid("pretend-bank")]
+
+
+@pytest.fixture
+def mina(browser: Browser, app: App) -> Iterator[Customer]:
+    """A customer with 100."""
+    customer = Customer(browser, app.url, f"Mina{uuid4().hex[:16]}")
+    customer.top_up("100")
+    customer.expect_notice("Done")
+    yield customer
+    leave(customer)
+
+
+@pytest.fixture
+def joon(browser: Browser, app: App) -> Iterator[Customer]:
+    """A customer without money, at the app's second address."""
+    url = app.url.replace("127.0.0.1", "localhost")
+    customer = Customer(browser, url, f"Joon{uuid4().hex[:16]}")
+    yield customer
+    leave(customer)
+
+
+def leave(customer: Customer) -> None:
+    customer.context.close()
+    of_the_network = ("Failed to load resource", "WebSocket connection")
+    assert [each for each in customer.errors if not each.startswith(of_the_network)] == []
+
+
+def until_settled(app: App) -> None:
+    query = "SELECT * FROM payments WHERE state = 'pending'"
+    until(lambda: app.sql("app", query), lambda pending: not pending)
+
+
+def silence(app: App, provider: str) -> AbstractContextManager[None]:
+    """Keep a provider from responding to the orders of this block, until `respond`."""
+    never = "UPDATE orders SET responds_at = 1e18 WHERE id = new.id"
+    return app.trigger(provider, "AFTER INSERT ON orders", never)
+
+
+def respond(app: App, provider: str) -> None:
+    app.sql(provider, "UPDATE orders SET responds_at = 0")
+
+
+def contents(folder: Path, pattern: str) -> bytes:
+    return b"".join(path.read_bytes() for path in sorted(folder.rglob(pattern)))
+
+
+def test_a_friend_sees_the_money_arrive_with_its_note_and_refunds_it_once(
+    app: App, mina: Customer, joon: Customer
+) -> None:
+    mina.send(joon, "12.50", HTML)
+    mina.expect_balance("$87.50")
+    joon.expect_balance("$12.50")
+    expect(joon.lines(mina.name).locator(".note")).to_have_text(HTML)
+    for width in (1440, 390):
+        joon.page.set_viewport_size({"width": width, "height": 844})
+        check_view(joon.page, width, "home")
+
+    (payment,) = joon.get("home")["history"]
+    joon.top_up("50")
+    joon.expect_notice("Done")
+    joon.refund()
+    mina.expect_balance("$100.00")
+    expect(joon.lines("Refunded")).to_have_count(1)
+    assert joon.post("refund", payment_id=payment["id"]).json()["reason"] == "refund_exceeded"
+
+    journal = contents(app.data / "wallet" / "nats", f"{journal_stream(0)}/msgs/*.blk")
+    assert payment["id"].encode() in journal
+    assert [each for each in (mina.name, joon.name, "onerror") if each.encode() in journal] == []
+    assert PASSWORD.encode() not in contents(app.data, "app.db*")
+
+
+def test_a_double_tap_and_a_reload_after_a_lost_response_pay_once(
+    mina: Customer, joon: Customer
+) -> None:
+    def lose_response(route: Route) -> None:
+        route.fetch()
+        route.abort()
+
+    mina.fill("Send", amount="1", to=joon.name)
+    mina.page.get_by_text("Send now").evaluate("button => { button.click(); button.click() }")
+    mina.expect_notice("Done")
+
+    mina.page.route("**/api/send", lose_response)
+    mina.send(joon, "30")
+    expect(joon.lines("+$30.00").first).to_be_visible()
+    mina.expect_notice("We keep trying")
+    mina.page.goto("about:blank")
+    mina.page.unroute_all(behavior="ignoreErrors")
+    mina.page.goto("/")
+    mina.expect_notice("Done")
+    assert joon.get("home")["account"]["balance"] == "31.00"
+    assert mina.page.evaluate("localStorage.length") == 0
+
+
+def test_a_killed_app_finishes_each_payment_once_without_its_customer(
+    app: App, mina: Customer, joon: Customer
+) -> None:
+    secrets = contents(app.data, "*-key")
+    with app.trigger("app", "BEFORE UPDATE ON payments", FAIL):  # no outcome is stored
+        assert mina.post("send", amount="1", to=joon.name).status == 500
+        assert mina.post("withdrawal", amount="2", pretend="accept").status == 500
+        assert mina.post("withdrawal", amount="4", pretend="reject").status == 500
+        with silence(app, "pretend-cards"):  # the card is charged, and she isn't credited
+            mina.post("top-up", amount="8", pretend="accept")
+        with app.trigger("pretend-bank", "BEFORE INSERT ON orders", FAIL):  # the bank isn't asked
+            mina.post("withdrawal", amount="16", pretend="accept")
+            mina.expect_balance("$81.00")
+            app.kill()
+    mina.expect_connection("Offline")
+    respond(app, "pretend-cards")
+    app.start()
+    until_settled(app)
+    mina.expect_balance("$89.00")
+    assert joon.get("home")["account"]["balance"] == "1.00"
+    assert contents(app.data, "*-key") == secrets
+
+
+def test_the_balance_stays_live_after_a_spell_offline_and_its_tokens_expiry(
+    mina: Customer, joon: Customer
+) -> None:
+    joon.context.set_offline(offline=True)
+    joon.expect_connection("Offline")
+    mina.send(joon, "7", "in the tunnel")
+    mina.expect_notice("Done")
+    joon.expect_balance("$0.00")
+    joon.context.set_offline(offline=False)
+    joon.expect_balance("$7.00")
+    expect(joon.lines("in the tunnel")).to_be_visible()
+
+    joon.page.wait_for_event("websocket")  # the token has expired
+    mina.send(joon, "1")
+    joon.expect_balance("$8.00")
+    joon.expect_connection("Live")
+
+
+def test_a_connection_that_is_open_but_silent_counts_as_offline(joon: Customer) -> None:
+    def swallow(socket: WebSocketRoute) -> None:
+        socket.on_message(lambda _: None)
+
+    joon.page.route_web_socket("**/wallet/subscribe", swallow)
+    joon.page.reload()
+    joon.expect_connection("Offline")
+
+
+def test_limits_stop_payments_but_never_money_that_returns(
+    app: App, mina: Customer, joon: Customer
+) -> None:
+    mina.top_up("5", "it is declined")
+    mina.expect_notice("The card was declined")
+    mina.send(joon, "60")
+    mina.expect_notice("Done")
+    with silence(app, "pretend-bank"):
+        mina.withdraw("40", "it rejects")
+        mina.expect_notice("We have your request")
+    mina.top_up("2000")
+    mina.top_up("0.01")
+    mina.expect_notice("can't hold that much")
+    joon.top_up("500")
+    joon.withdraw("500")
+    joon.withdraw("0.01")
+    joon.expect_notice("over your daily limit")
+
+    joon.refund()
+    mina.expect_balance("$2,060.00")
+    respond(app, "pretend-bank")
+    mina.expect_balance("$2,100.00")
+    expect(mina.lines("Withdrawal returned")).to_be_visible()
+    expect(mina.page.locator("#limit")).to_have_text("$100.00 of $500.00 spent today")
+
+
+def test_a_withdrawal_waits_in_the_clearing_account_while_the_bank_is_silent(
+    app: App, mina: Customer, platform: WalletClient
+) -> None:
+    with silence(app, "pretend-bank"):
+        mina.withdraw("40", "it is silent for 10 s")
+        mina.expect_notice("We have your request")
+    expect(mina.lines("Pending")).to_have_count(1)
+    assert platform.account(CLEARING)["balance"] == "40.00"
+    respond(app, "pretend-bank")
+    expect(mina.lines("Pending")).to_have_count(0)
+    mina.expect_balance("$60.00")
+
+
+def test_a_conflict_goes_to_a_person_and_the_bank_is_not_asked(
+    app: App, mina: Customer, joon: Customer, platform: WalletClient
+) -> None:
+    platform.transfer(mina.account_id, joon.account_id, "0.01", "USD", "used")
+    reuse = "UPDATE payments SET id = 'used' WHERE id = new.id"
+    with app.trigger("app", "AFTER INSERT ON payments", reuse):
+        mina.withdraw("40")
+        mina.expect_notice("We need to check this payment")
+    assert app.sql("pretend-bank", "SELECT * FROM orders WHERE id = 'used'") == []
+    assert "Payment used needs a person" in app.log.read_text()
+    mina.expect_balance("$99.99")
+    assert [line["kind"] for line in joon.get("home")["history"]] == ["adjustment"]
+
+
+def test_a_rejection_that_the_ledger_did_not_decide_keeps_a_payment_pending(
+    app: App, mina: Customer
+) -> None:
+    spoil = "UPDATE payments SET amount = 'invalid' WHERE state = 'pending'"
+    with silence(app, "pretend-cards"):
+        payment_id = mina.post("top-up", amount="8", pretend="accept").json()["id"]
+    app.sql("app", spoil)
+    retries = app.log.read_text().count(payment_id)  # a running one still has the valid amount
+    until(app.log.read_text, lambda log: log.count(payment_id) > retries)
+    respond(app, "pretend-cards")
+    until(app.log.read_text, lambda log: f"{payment_id} stays pending: amount" in log)
+    app.sql("app", "UPDATE payments SET amount = '8' WHERE id = ?", payment_id)
+    mina.expect_balance("$108.00")
+
+
+def test_nobody_reads_or_spends_the_money_of_another(
+    app: App, mina: Customer, joon: Customer
+) -> None:
+    def browsers_client() -> WalletClient:
+        return WalletClient(app.wallet_url, key=joon.get("token")["token"])
+
+    with browsers_client() as wallet, pytest.raises(RejectedError, match="account_not_found"):
+        wallet.account(mina.account_id)
+    with browsers_client() as wallet, pytest.raises(RejectedError, match="insufficient_scope"):
+        wallet.transfer(joon.account_id, mina.account_id, "1", "USD", "own")
+
+    request_id = str(uuid4())
+    theft = joon.post(
+        "send", request_id=request_id, amount="5", to=joon.name, payer=mina.account_id
+    )
+    assert theft.json()["state"] == "failed"
+    sent = mina.post("send", request_id=request_id, amount="5", to=joon.name).json()
+    assert sent["state"] == "completed", "he can't use up her request id"
+    assert mina.post("send", request_id=request_id, amount="6", to=joon.name).status == 422
+    top_up = mina.get("home")["history"][-1]
+    for customer, payment in ((mina, sent), (mina, top_up), (joon, top_up)):
+        assert customer.post("refund", payment_id=payment["id"]).status == 422
+    for amount in ("-5", "0.00", "1e2", "0.001", "5\n"):
+        assert mina.post("send", amount=amount, to=joon.name).status == 422
+    assert mina.post("send", "https://evil.example", amount="5", to=joon.name).status == 403
+
+    mina.tap("Sign out")
+    mina.enter("Sign in", "wrong horse")
+    expect(mina.page.get_by_role("alert")).to_contain_text("password is wrong")
+    mina.enter("Sign up", "wrong horse")
+    expect(mina.page.get_by_role("alert")).to_contain_text("name is taken")
+    check_view(mina.page, 390, "welcome")
+    assert mina.post("send", amount="5", to=joon.name).status == 401
+    mina.enter("Sign in")
+    mina.expect_balance("$95.00")

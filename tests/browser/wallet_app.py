@@ -1,0 +1,153 @@
+"""Runs the example wallet app as `make app` does, and uses it as its customers do."""
+
+import socket
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any, Final
+from uuid import uuid4
+
+import psutil
+from playwright.sync_api import APIResponse, Browser, Locator, expect
+
+from ewallet.host.ports import free_loopback_ports
+from tests.browser.browsing import WAIT_MS, Visit
+from tests.support.polling import until
+from tests.system.commands import environment
+from tests.system.examples import ROOT
+
+PHONE: Final = {"width": 390, "height": 844}
+PASSWORD: Final = "correct horse"  # noqa: S105
+
+expect.set_options(timeout=WAIT_MS)
+
+
+class App:
+    """The app and its wallet, which keep their folder and their ports across restarts."""
+
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, folder: Path, *options: str) -> None:
+        (port,) = free_loopback_ports(1)
+        with socket.create_server(("127.0.0.1", 0)) as probe:  # the wallet reserves its own port
+            wallet_port = probe.getsockname()[1]
+        self.data = folder / "data"
+        self.log = folder / "app.log"
+        self.url = f"http://127.0.0.1:{port}"
+        self.wallet_url = f"http://127.0.0.1:{wallet_port}"
+        ports = (f"--port={port}", f"--wallet-port={wallet_port}")
+        self._options = (f"--data-dir={self.data}", *ports, *options)
+
+    def start(self) -> None:
+        command = [sys.executable, "-u", "-m", "examples.wallet_app", *self._options]
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen(
+                command, cwd=ROOT, env=environment(), stdout=log, stderr=log
+            )
+        until(self.log.read_text, lambda text: "app is ready" in text or self.process.poll())
+        assert self.process.poll() is None, self.log.read_text()
+
+    def kill(self) -> None:
+        """Kill the app, and wait until its wallet has died with it."""
+        children = psutil.Process(self.process.pid).children(recursive=True)
+        self.process.kill()
+        self.process.wait()
+        until(lambda: [each for each in children if _is_alive(each)], lambda alive: not alive)
+
+    def sql(self, database: str, statement: str, *values: str) -> list[Any]:
+        with closing(sqlite3.connect(self.data / f"{database}.db", timeout=60)) as db, db:
+            return db.execute(statement, values).fetchall()
+
+    @contextmanager
+    def trigger(self, database: str, when: str, action: str) -> Iterator[None]:
+        """Inject a fault into one of the databases."""
+        self.sql(database, f"CREATE TRIGGER fault {when} BEGIN {action}; END")
+        try:
+            yield
+        finally:
+            self.sql(database, "DROP TRIGGER fault")
+
+
+def _is_alive(process: psutil.Process) -> bool:
+    try:
+        return bool(process.status() != psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return False
+
+
+@contextmanager
+def running_app(folder: Path, *options: str) -> Iterator[App]:
+    app = App(folder, *options)
+    try:
+        app.start()
+        yield app
+    finally:
+        app.process.terminate()
+        app.process.wait()
+    assert app.process.returncode == 0, app.log.read_text()
+
+
+class Customer(Visit):
+    """Someone who has just signed up on her own phone."""
+
+    def __init__(self, browser: Browser, url: str, name: str, **options: Any) -> None:
+        super().__init__(browser, url, viewport=PHONE, **options)
+        self.name = name
+        self.page.goto("/")
+        self.enter("Sign up")
+        self.expect_connection("Live")
+        self.account_id: str = self.get("home")["account"]["account_id"]
+
+    def enter(self, button: str, password: str = PASSWORD) -> None:
+        self.page.get_by_label("Name").fill(self.name)
+        self.page.get_by_label("Password").fill(password)
+        self.tap(button)
+
+    def tap(self, button: str) -> None:
+        self.page.get_by_role("button", name=button, exact=True).first.click()
+
+    def fill(self, sheet: str, **fields: str) -> None:
+        self.tap(sheet)
+        for name, value in fields.items():
+            self.page.locator(f"dialog[open] [name={name}]").fill(value)
+
+    def top_up(self, amount: str, pretend: str = "the card pays") -> None:
+        self.fill("Top up", amount=amount)
+        self.tap(f"Pretend that {pretend}")
+
+    def send(self, friend: "Customer", amount: str, note: str = "") -> None:
+        self.fill("Send", amount=amount, to=friend.name, note=note)
+        self.tap("Send now")
+
+    def withdraw(self, amount: str, pretend: str = "the bank pays") -> None:
+        self.fill("Withdraw", amount=amount)
+        self.tap(f"Pretend that {pretend}")
+
+    def refund(self) -> None:
+        """Refund the latest payment from a friend."""
+        self.tap("Refund")
+        self.tap("Refund now")
+
+    def lines(self, text: str) -> Locator:
+        return self.page.get_by_role("listitem").filter(has_text=text)
+
+    def expect_balance(self, balance: str) -> None:
+        expect(self.page.locator("#balance")).to_have_text(balance)
+
+    def expect_notice(self, text: str) -> None:
+        expect(self.page.locator("#notice")).to_contain_text(text)
+
+    def expect_connection(self, state: str) -> None:
+        expect(self.page.locator("#connection")).to_have_text(state)
+
+    def get(self, route: str) -> Any:
+        return self.context.request.get(f"/api/{route}").json()
+
+    def post(self, route: str, origin: str | None = None, **fields: str) -> APIResponse:
+        """Call the app with her cookie, but without her page."""
+        data = {"request_id": str(uuid4()), **fields}
+        headers = {"Origin": origin or self.url}
+        return self.context.request.post(f"/api/{route}", data=data, headers=headers)
