@@ -61,14 +61,16 @@ def ride(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
     return partial(recipe.capture, wallet.platform, "x", "40", "2")
 
 
-def tip(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
-    wallet.platform.place_hold(recipe.DINER, "x", "40", expires_at=(wallet.now() + DAY).isoformat())
-    return partial(recipe.pay_with_tip, wallet.platform, "x", FORTY, Decimal(20))  # too much
+def plain_capture(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    """Capture a ride's hold with a single, unforced transfer, which no recipe does."""
+    client = wallet.platform
+    client.place_hold(recipe.RIDER, "x", "40", expires_at=(wallet.now() + DAY).isoformat())
 
+    def capture() -> None:
+        attempt = recipe.ATTEMPTS.current(client, recipe.RIDER, "fare", "x")
+        client.transfer(recipe.RIDER, recipe.DRIVER, "40", "USD", attempt.id, hold_id="x")
 
-def parcel(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
-    recipe.reserve(wallet.platform, {"x": "40", "y": "5"}, wallet.now() + DAY)
-    return partial(recipe.ship, wallet.platform, "x", "40")
+    return partial(recipe.ATTEMPTS.repeat_after_timeout(capture))
 
 
 def usage(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
@@ -191,7 +193,7 @@ def own_key(wallet: RecipeWallet, payer: str, _payee: str) -> Iterator[None]:
             )
             == ["hold_binding"] * 3
         )
-    for known_id in {"x", "x-tip", "x-undo", f"payout-{TODAY}", *hold_ids}:
+    for known_id in {"x", "x-undo", f"payout-{TODAY}", *hold_ids}:
         at_once(partial(pay, known_id), partial(ann.place_hold, payer, known_id, "9999"))
     wallet.move(second, payer, wallet.balance(second))
     yield
@@ -243,8 +245,7 @@ CASES: Final[dict[Callable[[RecipeWallet, SimpleNamespace], Step], Case]] = {
     payout: Case("nightly_payout", "SELLER", "BANK", PAYOUT, is_final=True),
     top_up: Case("card_top_up", "CARDS", "ANN", PLAIN),
     ride: Case("authorise_and_capture", "RIDER", "DRIVER", CAPTURE, AFTER_HOLD),
-    tip: Case("tip", "DINER", "COURIER", CAPTURE, AFTER_HOLD),
-    parcel: Case("parcels", "BUYER", "SHOP", CAPTURE, AFTER_HOLD),
+    plain_capture: Case("authorise_and_capture", "RIDER", "DRIVER", CAPTURE, AFTER_HOLD),
     usage: Case("metered_usage", "USER", "USAGE", FORCED, AFTER_HOLD),
     clearing: Case("card_authorisations", "CARD", "NETWORK", FORCED, AFTER_HOLD),
     refund: Case("partial_refund", "SELLER", "BUYER", REFUND, AFTER_PAYMENT),

@@ -53,12 +53,11 @@ from tests.system.recipe_cases import (
     no_payer,
     nothing,
     own_key,
-    parcel,
     payout,
+    plain_capture,
     refund,
     ride,
     short,
-    tip,
     top_up,
     usage,
     won_dispute,
@@ -239,10 +238,9 @@ def test_a_revoked_key_at_any_request_neither_declines_nor_releases_a_reservatio
     wallet: RecipeWallet,
 ) -> None:
     until = wallet.now() + DAY
-    rides, parcels, cards = (funded(wallet, each)[0] for each in (ride, parcel, clearing))
+    rides, cards = (funded(wallet, each)[0] for each in (ride, clearing))
     for recipe, reserve, arguments in (
         (rides, rides.authorise, ("x", "45", until)),
-        (parcels, parcels.reserve, ({"x": "40", "y": "5"}, until)),
         (cards, cards.authorise, ("x", FORTY, until)),
         (cards, cards.adjust, ("x", "more", Decimal(5))),
     ):
@@ -271,7 +269,7 @@ def refund_last_payment(wallet: RecipeWallet, payee: str, share: Decimal = Decim
     wallet.office.transaction(legs, uuid4().hex, refund_of=original)
 
 
-ONLY_BOOK: Final = (top_up, usage, clearing, won_dispute)
+ONLY_BOOK: Final = (plain_capture, top_up, usage, clearing, won_dispute)
 ARE_REFUNDS: Final = (refund, chargeback)
 """Their payments can't be refunded."""
 
@@ -319,24 +317,12 @@ def test_a_reservation_whose_payment_was_refunded_is_not_confirmed(wallet: Recip
     now = wallet.now()
     rides, _, driver = funded(wallet, ride)
     wallet.fund(rides.FEES, 0)
-    parcels, _, shop = funded(wallet, parcel)
-    for reserve, capture, payee in (
-        (
-            partial(rides.authorise, wallet.platform, "x", "45", now),
-            partial(rides.capture, wallet.platform, "x", "40", "2"),
-            driver,
-        ),
-        (
-            partial(parcels.reserve, wallet.platform, {"x": "40"}, now + DAY),
-            partial(parcels.ship, wallet.platform, "x", "40"),
-            shop,
-        ),
-    ):
-        assert reserve()
-        capture()
-        assert reserve()
-        refund_last_payment(wallet, payee)
-        assert not reserve()
+    reserve = partial(rides.authorise, wallet.platform, "x", "45", now)
+    assert reserve()
+    rides.capture(wallet.platform, "x", "40", "2")
+    assert reserve()
+    refund_last_payment(wallet, driver)
+    assert not reserve()
 
 
 # --- timeouts and unknown outcomes ---
@@ -541,12 +527,12 @@ def test_a_step_whose_outcome_stays_unknown_until_all_holds_have_expired_pays_at
         at_once(*late)
     (outcome,) = set(at_once(step, step))
     at_once(*late)
-    has_expired = prepare in {exchange, ride, tip, parcel} and lost != "response"
+    has_expired = prepare in {exchange, ride, plain_capture} and lost != "response"
     assert (outcome == "hold_expired") is has_expired
     assert wallet.balance(payee) == before + (0 if has_expired else 40)
 
 
-@pytest.mark.parametrize("prepare", [ride, tip, parcel, usage, clearing])
+@pytest.mark.parametrize("prepare", [ride, plain_capture, usage, clearing])
 def test_a_capture_that_is_pending_while_its_hold_runs_out_pays_once(
     wallet: RecipeWallet, prepare: Prepare
 ) -> None:
@@ -576,11 +562,10 @@ def test_a_reservation_whose_outcome_stays_unknown_until_its_expiry_is_not_confi
             call()
         raise UnknownOutcomeError("no response arrived")
 
-    rides, parcels, metered = map(load, ("authorise_and_capture", "parcels", "metered_usage"))
+    rides, metered = map(load, ("authorise_and_capture", "metered_usage"))
     now = wallet.now()
     reservations: dict[str, Callable[[object], object]] = {
         rides.RIDER: lambda client: rides.authorise(client, "x", "9", now),
-        parcels.BUYER: lambda client: parcels.reserve(client, {"x": "9"}, now + DAY),
         metered.USER: lambda client: metered.reserve(client, "x", "9", now + DAY),
     }
     for payer, reserve in reservations.items():
@@ -609,11 +594,10 @@ def test_a_reservation_whose_outcome_stays_unknown_until_its_expiry_is_not_confi
 def test_a_rejected_reservation_holds_nothing_now_or_in_a_repeat(
     wallet: RecipeWallet, obstacle: Obstacle, code: str
 ) -> None:
-    rides, parcels, metered = map(load, ("authorise_and_capture", "parcels", "metered_usage"))
+    rides, metered = map(load, ("authorise_and_capture", "metered_usage"))
     now = wallet.now()
     for payer, reserve in (
         (rides.RIDER, partial(rides.authorise, wallet.platform, "x", "9", now)),
-        (parcels.BUYER, partial(parcels.reserve, wallet.platform, {"x": "9"}, now + DAY)),
         (metered.USER, partial(metered.reserve, wallet.platform, "x", "9", now + DAY)),
     ):
         wallet.fund(payer)
@@ -624,7 +608,7 @@ def test_a_rejected_reservation_holds_nothing_now_or_in_a_repeat(
 
 
 @pytest.mark.parametrize("ending", ["voided", "expired"])
-@pytest.mark.parametrize("prepare", [ride, tip, parcel, usage])
+@pytest.mark.parametrize("prepare", [ride, plain_capture, usage])
 def test_only_usage_is_billed_after_its_hold_has_ended(
     wallet: RecipeWallet, prepare: Callable[[RecipeWallet, SimpleNamespace], Step], ending: str
 ) -> None:
@@ -667,22 +651,22 @@ def test_a_ride_is_authorised_only_while_the_platforms_hold_stands(wallet: Recip
 
 
 @pytest.mark.parametrize(
-    ("obstacle", "paid"),
+    ("obstacle", "held"),
     [(nothing, 45), (own_key, 45), (full, 45), (frozen, 40), (short, 40), (limited, 40)],
 )
-def test_the_courier_gets_the_price_whatever_becomes_of_the_tip(
-    wallet: RecipeWallet, obstacle: Obstacle, paid: int
+def test_a_hold_can_be_captured_whatever_becomes_of_its_increase(
+    wallet: RecipeWallet, obstacle: Obstacle, held: int
 ) -> None:
-    recipe = load("tip")
-    wallet.fund(recipe.DINER)
-    wallet.fund(recipe.COURIER, 0)
-    tip(wallet, recipe)
-    pay = partial(recipe.pay_with_tip, wallet.platform, "x", FORTY, Decimal(5))
-    with obstacle(wallet, recipe.DINER, recipe.COURIER):
-        at_once(pay, pay)
-        assert all(each["expires_at"] for each in wallet.office.iter_holds(recipe.DINER))
-    assert at_once(pay, pay) == [f"{paid}.00"] * 2
-    assert wallet.balance(recipe.COURIER) == paid
+    recipe, payer, payee = funded(wallet, plain_capture)
+    plain_capture(wallet, recipe)
+    increase = partial(wallet.platform.place_hold, payer, "more", replaces="x")
+    with obstacle(wallet, payer, payee):
+        at_once(partial(increase, "45"), partial(increase, "45"))
+    at_once(partial(increase, "45"))
+    assert at_once(partial(increase, "46")) == ["idempotency_conflict"]
+    (hold,) = wallet.office.iter_holds(payer)
+    wallet.platform.transfer(payer, payee, hold["amount"], "USD", "fare", hold_id=hold["hold_id"])
+    assert wallet.balance(payee) == held
 
 
 def test_a_customer_reserves_no_more_of_the_pool_than_her_own_funds_can_buy(
@@ -701,16 +685,6 @@ def test_a_customer_reserves_no_more_of_the_pool_than_her_own_funds_can_buy(
     outcomes = at_once(*(partial(sell, f"quote-{number}", *terms) for number in range(30)))
     assert outcomes.count("insufficient_funds") == 29
     assert requests.count("transaction") == 1, "only a transaction reserves the pool"
-
-
-def test_an_order_in_parcels_is_reserved_whole_or_not_at_all(wallet: RecipeWallet) -> None:
-    recipe = load("parcels")
-    wallet.fund(recipe.BUYER)
-    prices = {"a": "20", "b": "20", "c": "20"}
-    reserve = partial(recipe.reserve, wallet.platform, prices, wallet.now() + DAY)
-    for _ in range(2):
-        assert at_once(reserve, reserve, reserve) == ["insufficient_funds"] * 3
-        assert wallet.office.account(recipe.BUYER)["held"] == "0.00"
 
 
 def test_a_repeated_request_is_not_served_again(wallet: RecipeWallet) -> None:
@@ -759,23 +733,6 @@ def test_a_paid_checkout_is_not_declined_after_the_account_for_fees_has_changed(
         except RejectedError:  # she is told that it was declined, and orders again
             recipe.checkout(wallet.platform, "y", price)
     assert wallet.balance(buyer) == 200 - 80
-
-
-def test_a_repeat_with_another_price_releases_no_parcel(wallet: RecipeWallet) -> None:
-    recipe, buyer, _ = funded(wallet, parcel)
-    reserve = partial(recipe.reserve, wallet.platform, until=wallet.now() + DAY)
-    assert reserve({"a": "20", "b": "20"})
-    assert at_once(partial(reserve, {"a": "20", "b": "21"})) == ["idempotency_conflict"]
-    assert wallet.office.account(buyer)["held"] == "40.00"
-
-
-def test_a_repeat_with_another_tip_is_not_taken_for_a_declined_tip(wallet: RecipeWallet) -> None:
-    recipe, _, _ = funded(wallet, tip)
-    tip(wallet, recipe)
-    with pytest.raises(CrashError):  # after the hold is raised
-        recipe.pay_with_tip(crashing(wallet.platform, 2), "x", FORTY, Decimal(5))
-    repeat = partial(recipe.pay_with_tip, wallet.platform, "x", FORTY, Decimal(6))
-    assert at_once(repeat) == ["idempotency_conflict"]
 
 
 # --- top-ups, refunds and disputes ---

@@ -50,9 +50,7 @@ OUTPUTS: Final = {
         "request-2: allowance 9.598300, bought 5.000000",
         *("used 0.401700", "taken back 9.598300", "balance 5.000000"),
     ],
-    "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
     "several_balances": ["order-1: insufficient_funds", "expired 1.00", "cash 18.00", "shop 22.00"],
-    "parcels": ["order-2: insufficient_funds", "balance 25.00, held 5.00"],
     "nightly_payout": [
         *("3 February: 70.00", "3 February: 70.00", "4 February: 25.00", "5 February: 0.00"),
         "seller 0.00",
