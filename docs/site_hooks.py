@@ -24,8 +24,9 @@ SECTIONS: Final = {
     "Project": ["*.md", "bench/README.md"],
     "Decisions": ["docs/adr/*.md"],
 }
-"""The navigation. Within a section, pages are in the order in which the README links to them."""
+"""The navigation. Within a section, pages are in the order in which the index links to them."""
 HOME: Final = "README.md"
+INDEX: Final = "docs/README.md"
 IMAGES: Final = "docs/images/*"
 
 _LINK: Final = re.compile(r"(?<=\]\()[^)#:\s]+(?=(?:#[^)]*)?\))")
@@ -35,13 +36,13 @@ _LINK: Final = re.compile(r"(?<=\]\()[^)#:\s]+(?=(?:#[^)]*)?\))")
 def on_config(config: MkDocsConfig) -> None:
     """Set the navigation."""
     sections: list[Any] = [{title: _pages(patterns)} for title, patterns in SECTIONS.items()]
-    config.nav = [{"Home": HOME}, *sections]
+    config.nav = [{"Home": HOME}, {"Index": INDEX}, *sections]
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the pages, the images, and a page for each source file or folder that is linked to."""
     files = Files(file for file in files if file.src_dir != config.docs_dir)  # keep the theme's
-    pages = [HOME, *(page for patterns in SECTIONS.values() for page in _pages(patterns))]
+    pages = [HOME, INDEX, *(page for patterns in SECTIONS.values() for page in _pages(patterns))]
     for path in [*pages, *_paths(IMAGES)]:
         files.append(File(path, str(ROOT), config.site_dir, config.use_directory_urls))
     linked = {
@@ -70,8 +71,8 @@ def _paths(pattern: str) -> list[str]:
 
 
 def _pages(patterns: list[str]) -> list[str]:
-    order = _LINK.findall((ROOT / HOME).read_text().partition("## Documentation")[2])
-    pages = [path for pattern in patterns for path in _paths(pattern) if path != HOME]
+    order = [_resolve(INDEX, link) for link in _LINK.findall((ROOT / INDEX).read_text())]
+    pages = [path for pattern in patterns for path in _paths(pattern) if path not in {HOME, INDEX}]
     return sorted(pages, key=lambda page: order.index(page) if page in order else len(order))
 
 
