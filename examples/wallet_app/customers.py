@@ -24,8 +24,8 @@ class Customers:
     db: sqlite3.Connection
     wallet: AsyncWalletClient
 
-    async def sign_up(self, name: str, password: str) -> str:
-        """Create a customer, and return her account's id."""
+    async def sign_up(self, name: str, password: str, utc_offset: str) -> str:
+        """Create a customer at an offset such as "+09:00", and return her account's id."""
         taken = InvalidRequestError("That name is taken. If it is yours, sign in.")
         if self.named(name):
             raise taken
@@ -38,7 +38,7 @@ class Customers:
             CURRENCY,
             owner=owner_of(account_id),
             max_balance="2000.00",
-            spending_limit={"amount": "500.00", "per": "day"},
+            spending_limit={"amount": "500.00", "per": "day", "utc_offset": utc_offset},
         )
         try:
             row = (account_id, name, salt, password_hash)

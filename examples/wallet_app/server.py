@@ -31,10 +31,16 @@ Amount = Annotated[str, Meta(pattern=r"\A(0|[1-9][0-9]{0,6})(\.[0-9]{1,2})?\Z")]
 
 
 class Credentials(Struct):
-    """A sign-up or a sign-in."""
+    """A sign-in."""
 
     name: Annotated[str, Meta(pattern=r"\A[A-Za-z0-9]{2,20}\Z")]
     password: Annotated[str, Meta(min_length=8, max_length=200)]
+
+
+class SignUpForm(Credentials):
+    """A sign-up, with the browser's offset from UTC. The wallet checks the offset's range."""
+
+    utc_offset: Annotated[str, Meta(pattern=r"\A[+-][0-9]{2}:[0-9]{2}\Z")]
 
 
 class ProviderForm(Struct):
@@ -121,8 +127,8 @@ class Server:
 
     async def sign_up(self, request: web.Request) -> web.Response:
         """Create a customer, and sign her in."""
-        form = await read(request, Credentials)
-        return self.welcome(await self.customers.sign_up(form.name, form.password))
+        form = await read(request, SignUpForm)
+        return self.welcome(await self.customers.sign_up(form.name, form.password, form.utc_offset))
 
     async def sign_in(self, request: web.Request) -> web.Response:
         """Sign a customer in."""

@@ -215,6 +215,17 @@ def test_limits_stop_payments_but_never_money_that_returns(
     expect(mina.page.locator("#limit")).to_have_text("$100.00 of $500.00 spent today")
 
 
+@pytest.mark.parametrize(
+    ("zone", "offset"), [("Asia/Kathmandu", "+05:45"), ("Pacific/Marquesas", "-09:30")]
+)
+def test_the_daily_limit_follows_the_day_of_the_browser_that_signed_up(
+    browser: Browser, app: App, zone: str, offset: str
+) -> None:
+    customer = Customer(browser, app.url, uuid4().hex[:16], timezone_id=zone)
+    assert customer.get("home")["account"]["spending_limit"]["utc_offset"] == offset
+    leave(customer)
+
+
 def test_a_withdrawal_waits_in_the_clearing_account_while_the_bank_is_silent(
     app: App, mina: Customer, platform: WalletClient
 ) -> None:

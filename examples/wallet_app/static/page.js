@@ -36,9 +36,17 @@ async function changeSession(route, body, errorLine) {
   }
 }
 
+/** Return this device's offset from UTC, such as "+09:00". */
+function utcOffset() {
+  const ahead = -new Date().getTimezoneOffset();
+  const hours = String(Math.floor(Math.abs(ahead) / 60)).padStart(2, "0");
+  const minutes = String(Math.abs(ahead) % 60).padStart(2, "0");
+  return `${ahead < 0 ? "-" : "+"}${hours}:${minutes}`;
+}
+
 $("#credentials").onsubmit = (event) => {
   event.preventDefault();
-  const body = Object.fromEntries(new FormData(event.target));
+  const body = { ...Object.fromEntries(new FormData(event.target)), utc_offset: utcOffset() };
   changeSession(event.submitter.value, body, $("#credentials .error"));
 };
 $("#sign-out").onclick = () => changeSession("sign-out", {}, $("#notice"));
