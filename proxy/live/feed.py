@@ -93,7 +93,7 @@ class Feed(Generic[L]):
         """By account, the sequence of the newest change that frames delivered or may have missed.
         """
         self._waiting: dict[Watch[L], None] = {}
-        """Subscriptions that need a backfill."""
+        """Subscriptions to covered accounts that need a backfill."""
 
     @property
     def is_idle(self) -> bool:
@@ -103,7 +103,7 @@ class Feed(Generic[L]):
     @property
     def has_gaps(self) -> bool:
         """Whether `next_gaps` would return any."""
-        return any(self.is_covered(watch.account_id) for watch in self._waiting)
+        return bool(self._waiting)
 
     def is_covered(self, account_id: str) -> bool:
         """Return whether a reader has begun to push the changes of a watched account."""
@@ -131,7 +131,8 @@ class Feed(Generic[L]):
             self._hashes[account_id] = account_hash(account_id)
             self._added_in[account_id] = self.version
         self._accounts[account_id][listener] = watch
-        self._waiting[watch] = None
+        if self.is_covered(account_id):
+            self._waiting[watch] = None
 
     def unsubscribe(self, listener: L, account_id: str) -> None:
         """End a listener's subscription to an account, if it has one."""
@@ -148,7 +149,8 @@ class Feed(Generic[L]):
     def apply(self, frame: ChangeFrame) -> list[Delivery[L]]:
         """Apply a frame, which may arrive late, twice, or after others were lost."""
         version = self.version if frame.version is None else frame.version
-        self._covered_version = max(self._covered_version, version)
+        if version > self._covered_version:
+            self._cover(version)
         seen = self.seen
         if seen is not None and frame.tip_sequence <= seen:
             return []
@@ -156,9 +158,9 @@ class Feed(Generic[L]):
         if seen is None or frame.after_sequence > seen:
             self._note_missed(self._accounts, seen or 0, frame.tip_sequence)
             return []
-        newest_first = reversed(self._added_in)
-        uncovered = takewhile(lambda each: self._added_in[each] > version, newest_first)
-        self._note_missed(uncovered, seen, frame.tip_sequence)
+        if version < self._covered_version:  # this reader lacks an announcement that another has
+            left_out = self._added_between(version, self._covered_version)
+            self._note_missed(left_out, seen, frame.tip_sequence)
         deliveries: list[Delivery[L]] = []
         for change in frame.changes:
             added_in = self._added_in.get(change.account_id)
@@ -170,14 +172,11 @@ class Feed(Generic[L]):
     def next_gaps(self, limit: int) -> list[list[OpenGap[L]]]:
         """Return the new gaps in chunks of at most `limit`. Call `resolve` for each chunk."""
         found: defaultdict[Gap, list[Watch[L]]] = defaultdict(list)
-        covered = [watch for watch in self._waiting if self.is_covered(watch.account_id)]
-        for watch in covered:
+        for watch in self._waiting:
             owner = self._owner_of(watch.listener)
             gap = Gap(watch.account_id, watch.after, owner, watch.after_ms, watch.remaining)
             found[gap].append(watch)
-        self._waiting = {
-            each: None for each in self._waiting if not self.is_covered(each.account_id)
-        }
+        self._waiting = {}
         # A client's cursor may need history that the readers are still downloading. Its whole chunk
         # then fails, so it must not share one with the listeners that need no such history.
         recent = [(gap, watches) for gap, watches in found.items() if gap.after_ms is None]
@@ -266,6 +265,19 @@ class Feed(Generic[L]):
             (audience, change_message(self.partition, settings, change, reads_all=reads_all))
             for reads_all, audience in audiences.items()
         ]
+
+    def _cover(self, version: int) -> None:
+        """Let the backfills begin for the accounts that a version is the first to cover."""
+        for account_id in self._added_between(self._covered_version, version):
+            self._changed[account_id] = self.seen or 0  # the frames so far left it out
+            self._waiting |= dict.fromkeys(self._accounts[account_id].values())
+        self._covered_version = version
+
+    def _added_between(self, after: int, up_to: int) -> list[str]:
+        """Return the accounts that were added in a range of versions, oldest first."""
+        newest_first = reversed(self._added_in)
+        newer = list(takewhile(lambda each: self._added_in[each] > after, newest_first))
+        return [each for each in reversed(newer) if self._added_in[each] <= up_to]
 
     def _note_missed(self, account_ids: Iterable[str], seen: int, tip: int) -> None:
         """Record that no frame will bring these accounts' changes after `seen`, up to `tip`."""

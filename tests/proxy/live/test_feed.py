@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from cProfile import Profile
 
 import pytest
 from hypothesis import given
@@ -107,6 +108,28 @@ def test_a_subscription_waits_until_a_frame_covers_its_account(live: Feed[str]) 
     assert live.next_gaps(9) == []
     live.apply(ChangeFrame(0, 11, 11, [], live.version))
     assert [gap for gap, _ in queried(live)] == [Gap("bob", None)]
+
+
+def test_a_backfill_must_reach_the_frames_that_did_not_cover_its_account(live: Feed[str]) -> None:
+    former = live.version
+    live.subscribe("two", "bob", None)
+    live.apply(ChangeFrame(0, 10, 12, [], former))
+    live.apply(ChangeFrame(0, 12, 12, [], live.version))
+    live.resolve(queried(live), respond(11))
+    assert [gap for gap, _ in queried(live)] == [Gap("bob", 11)]
+
+
+def test_accounts_that_are_not_covered_yet_add_no_work_to_a_frame(live: Feed[str]) -> None:
+    """Otherwise a wave of new clients delays the very frame that would cover them."""
+    former = live.version
+    newcomers = 1_000
+    for number in range(newcomers):
+        live.subscribe("two", f"account-{number}", None)
+    with Profile() as profile:
+        live.apply(ChangeFrame(0, 10, 11, [change(11)], former))
+        assert not live.has_gaps
+        assert live.next_gaps(9) == []
+    assert sum(each.callcount for each in profile.getstats()) < newcomers
 
 
 def test_a_reader_that_missed_an_announcement_hides_no_change(live: Feed[str]) -> None:
