@@ -215,6 +215,10 @@ class Feed(Generic[L]):
         if found is not None and found.is_replaced:
             return self._reject(watches, Missing.HISTORY)
         if after > response.sequence:
+            # A reader can't report a restore that undid the account itself. The cursor shows it,
+            # because a journal's time never runs backwards.
+            if gap.after_ms is not None and gap.after_ms < response.at_ms:
+                return self._reject(watches, Missing.HISTORY)
             is_unknown = after > max(self.seen or 0, self._responded_sequence)
             return self._reject(watches, Missing.SEQUENCE) if is_unknown else []
         if found is None:

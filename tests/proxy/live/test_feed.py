@@ -202,6 +202,18 @@ def test_a_client_that_claims_a_future_sequence_is_rejected(live: Feed[str]) -> 
     ]
 
 
+@pytest.mark.parametrize(
+    ("cursor_ms", "code"), [(999, "history_replaced"), (1_000, "sequence_not_reached")]
+)
+def test_a_client_is_told_of_a_restore_that_undid_its_account(
+    live: Feed[str], cursor_ms: int, code: str
+) -> None:
+    """Clients retry `sequence_not_reached` without a deadline."""
+    live.subscribe("returning", "ann", 99, cursor_ms)
+    rejected = live.resolve(queried(live), ChangesResponse(0, 10, 1_000, [None]))
+    assert list(delivered(rejected)) == [(["returning"], "rejected", code)]
+
+
 def test_an_unknown_account_is_rejected_by_a_reader_that_has_read_the_whole_journal(
     live: Feed[str],
 ) -> None:
