@@ -4,6 +4,8 @@ A part's name has only its first stream sequence, so a listing shows neither a g
 was copied in half. The backup service therefore reads each file once, and notes in a sealed
 inventory where it ends. A file is read again only if its size or its time has changed.
 
+Copiers store a shard for each journal, in a subfolder, so that none replaces another's entries.
+
 All calls block, and raise OSError and the errors of `Archive.lineage`.
 """
 
@@ -66,13 +68,21 @@ class _ListedPart(NamedTuple):
 class Inventory:
     """The files of one timeline that have been read."""
 
-    def __init__(self, archive: Archive, timeline: str, secret: str | None) -> None:
-        """Load the newest authentic inventory. Without one, every file counts as unread."""
+    def __init__(
+        self, archive: Archive, timeline: str, secret: str | None, shard: str = ""
+    ) -> None:
+        """Load the newest authentic inventory. Without one, every file counts as unread.
+
+        With a `shard`, ignore the other shards, and store only that one.
+        """
         self._archive = archive
         self._location = archive.location
         self._timeline = timeline
         self._number = 0
         """The highest number that an undamaged inventory has, even one with an earlier secret."""
+        self._shard = shard
+        self._own: dict[str, _Entry] = {}
+        """The entries that `store` would replace."""
         self._stored = self._load(secret)
         self._entries: dict[str, _Entry] = {}
         """By name, the files that the last search for holes came across."""
@@ -98,7 +108,7 @@ class Inventory:
 
     def store(self, secret: str) -> None:
         """Store what `holes` has learned, unless nothing has changed."""
-        if self._entries != self._stored:
+        if self._entries != self._own:
             self._store(self._timeline, self._entries, secret)
 
     def hand_over(self, timeline: str, secret: str) -> None:
@@ -107,13 +117,13 @@ class Inventory:
             self._store(timeline, entries, secret)
 
     def _store(self, timeline: str, entries: Mapping[str, _Entry], secret: str) -> None:
-        prefix = _prefix(timeline)
+        prefix = f"{_prefix(timeline)}/{self._shard}".removesuffix("/")
         newest = f"{self._number + 1:0{_DIGITS}}"
         name = f"{prefix}/{newest}"
         with suppress(FileExistsError):  # another service was faster
             self._location.create(name, seal(secret, name, msgspec.msgpack.encode(entries)))
         for each in self._location.names(prefix):
-            if each < newest:
+            if "/" not in each and each < newest:
                 with suppress(OSError):  # the pruning of cuts reports a missing permission
                     self._location.delete(f"{prefix}/{each}")
 
@@ -210,15 +220,37 @@ class Inventory:
         return _Entry(stat, is_intact(self._location, name, file))
 
     def _load(self, secret: str | None) -> dict[str, _Entry]:
+        """Return the entries of the newest authentic object in each shard that counts."""
         prefix = _prefix(self._timeline)
+        shards: dict[str, dict[str, _Entry]] = {}
         for each in reversed(self._location.names(prefix)):
+            shard, _, number = each.rpartition("/")
+            is_wanted = not self._shard or shard in {"", self._shard}
+            if shard in shards or not is_wanted:
+                continue
             name = f"{prefix}/{each}"
             with suppress(FileNotFoundError, BrokenSealError, ValueError):
                 data = self._location.get(name)
                 unseal(None, name, data)  # raises if damaged, but not for an earlier secret
-                self._number = max(self._number, int(each))
-                return msgspec.msgpack.decode(unseal(secret, name, data), type=dict[str, _Entry])
-        return {}
+                if shard == self._shard:
+                    self._number = max(self._number, int(number))
+                content = unseal(secret, name, data)
+                shards[shard] = msgspec.msgpack.decode(content, type=dict[str, _Entry])
+        self._own = shards.get(self._shard, {})
+        return _merged(shards.values())
+
+
+def _merged(shards: Iterable[dict[str, _Entry]]) -> dict[str, _Entry]:
+    """Return the latest entry of each file. An unchanged file is reread only until it is intact."""
+    merged: dict[str, _Entry] = {}
+    for shard in shards:
+        latest = {
+            name: max(merged[name], shard[name], key=lambda it: (it.stat.modified_s, it.is_intact))
+            for name in merged.keys() & shard.keys()
+        }
+        merged |= shard
+        merged |= latest
+    return merged
 
 
 def describe_holes(holes: Iterable[Hole]) -> str:

@@ -2,6 +2,7 @@
 
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
+    <location>/recent/1766520000123456789/tails/…   those cuts' messages, if copiers store them
     <location>/recent/1766520000123456789/claim     see `infra.backup.succession`
     <location>/recent/1766520000123456789/confirmed likewise
     <location>/recent/1766520000123456789/inventory see `infra.backup.inventory`
@@ -58,6 +59,17 @@ def cut_numbers(location: Location, timeline: str, after: int = 0) -> list[int]:
     folder, _, last_skipped = cut_name(timeline, after).rpartition("/")
     names = location.names(folder, after=last_skipped)
     return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
+
+
+def tail_name(timeline: str, number: int, tail_id: str = "") -> str:
+    """Return the name of an object that is deleted with cut `number`. Names sort like numbers."""
+    return f"{recent(timeline)}/tails/{number:0{_DIGITS}}-{tail_id}"
+
+
+def tail_names(location: Location, timeline: str, first: int = 0) -> list[str]:
+    """Return each stored `tail_name` of cut `first` and later ones. Raise OSError."""
+    folder, _, last_skipped = tail_name(timeline, first).rpartition("/")
+    return [f"{folder}/{each}" for each in location.names(folder, after=last_skipped)]
 
 
 def seal(secret: str, name: str, content: bytes) -> bytes:

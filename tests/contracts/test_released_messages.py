@@ -24,6 +24,10 @@ ADDED: Final[dict[str, str]] = {
     "subjects.watched_subject": "only for a proxy that announces, and within the old permissions",
     "WriterStatus.backup_errors": "an old proxy ignores it, and finds the same in `nats_errors`",
     "WriterStatus.disks": "an old proxy ignores it",
+    "subjects.BACKUP_": "they are used only after finalization",
+    "subjects.copier_": "they are used only after finalization",
+    "writer may publish to wallet.backup.": "it is used only after finalization",
+    "writer may subscribe to wallet.backup.": "it is used only after finalization",
     "ReaderStatus.disks": "an old proxy ignores it",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""

@@ -58,12 +58,34 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     assert "-7.25" in balances
 
 
+def test_each_group_gets_a_copier_and_the_last_cut_needs_none(stack: Stack, tmp_path: Path) -> None:
+    settings = backup_in(tmp_path)
+    location = Folder(Path(settings["EWALLET_BACKUP"]))
+    stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_GROUPS="2").start()
+    folder = DataFolder(stack.data)
+    until(folder.log("copier-0").read_text, lambda text: "0-reader: snapshot at" in text)
+    until(folder.log("copier-1").read_text, lambda text: "1-reader: snapshot at" in text)
+    assert "snapshot at" not in folder.log("backup").read_text()
+
+    logged = len(folder.log("backup").read_text())
+    stack.kill("--copier=1", signal.SIGSTOP)
+    with WalletClient(stack.url, timeout_s=COMMAND_S_MAX) as client:
+        client.open_account("bank", "USD", "1000.00")
+        client.open_account("ann", "USD")
+        client.transfer("bank", "ann", "7.25", "USD", "last")
+    named = "Copier 1 (partitions 1) doesn't respond"
+    until(folder.log("backup").read_text, lambda text: named in text[logged:])
+    stack.kill("--copier=1")
+    stack.stop()
+    assert "-7.25" in ewallet("replay", "--csv", "--backup", location, **settings)
+
+
 def test_cuts_continue_while_a_snapshot_process_hangs_and_is_killed(
     stack: Stack, tmp_path: Path
 ) -> None:
     settings = backup_in(tmp_path)
     location = Folder(Path(settings["EWALLET_BACKUP"]))
-    stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_GROUPS="2")
+    stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_BACKUP_PROCESSES="2")
     stack.configure(EWALLET_SNAPSHOT_EVENTS="1").start()
     log = DataFolder(stack.data).log("backup")
     text = until(log.read_text, lambda text: text.count(" published") >= 5)

@@ -48,10 +48,10 @@ class _DataDisk(Collector):
 
 
 class BackupMetrics:
-    """What a backup service measures."""
+    """What a backup service or a copier measures."""
 
-    def __init__(self, covered_ms: Callable[[], int], data_dir: Path) -> None:
-        """`covered_ms` returns `CutWriter.covered_ms`."""
+    def __init__(self, covered_ms: Callable[[], int] | None, data_dir: Path) -> None:
+        """`covered_ms` returns `CutWriter.covered_ms`. A copier has none, and reports no lag."""
         self._covered_ms = covered_ms
         self.missing_parts: int | None = None
         """The number of holes, or None before the first look for them."""
@@ -60,7 +60,8 @@ class BackupMetrics:
         self.failures = Counter(
             FAILURES_METRIC, FAILURES_SUMMARY, ["operation"], registry=self.registry
         )
-        Gauge(LAG_METRIC, LAG_SUMMARY, registry=self.registry).set_function(self.lag_s)
+        if covered_ms:
+            Gauge(LAG_METRIC, LAG_SUMMARY, registry=self.registry).set_function(self.lag_s)
         self.registry.register(_DataDisk(data_dir))
         memory = Gauge(
             "ewallet_memory_used_ratio",
@@ -73,9 +74,13 @@ class BackupMetrics:
     @property
     def is_healthy(self) -> bool:
         """Whether the backup is recent and has no known holes."""
+        if self._covered_ms is None:
+            return not self.missing_parts
         is_current = self._covered_ms() > 0 and self.lag_s() <= STALE_CUT_S
         return is_current and self.missing_parts == 0
 
     def lag_s(self) -> float:
         """Return the value of LAG_METRIC."""
+        if self._covered_ms is None:
+            return 0.0
         return max(unix_ms() - (self._covered_ms() or self._started_ms), 0) / 1_000

@@ -161,6 +161,8 @@ async def connections(settings: NatsSettings) -> AsyncIterator[dict[Role, RoleCo
 
 
 FORBIDDEN = [
+    (Role.PROXY, "wallet.backup.copier.own.0"),
+    (Role.READER, "wallet.backup.copier.own.0"),
     (Role.PROXY, "wallet.end.0"),
     (Role.PROXY, "wallet.evt.0"),
     (Role.PROXY, "wallet.res.proxy-1"),
