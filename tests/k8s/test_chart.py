@@ -44,6 +44,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "region": "eu",
         },
         "backup": {"location": "s3://bucket/archive", "keep": "90d"},
+        "copier": {"storage": {"size": "7Gi"}},
         "export": {"url": "s3://bucket/backups"},
         "traces": {"endpoint": "http://collector:4318"},
         "monitoring": {
@@ -252,6 +253,7 @@ def test_every_variable_is_a_setting() -> None:
         ("reader-b", "reader"),
         ("export", "writer"),
         ("backup", "writer"),
+        ("copier-b", "writer"),
     ],
 )
 def test_a_pod_gets_only_its_own_password_and_no_key_of_nats(name: str, role: str) -> None:
@@ -267,10 +269,20 @@ def test_the_backup_has_a_secret_that_outlives_the_release() -> None:
     secrets = {each["metadata"]["name"]: each for each in of_kind("everything", "Secret")}
     assert secrets["wallet-backup"]["data"]["backup-secret"]
     assert secrets["wallet-backup"]["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
-    for name in ("backup", "writer-a", "reader-b"):
+    for name in ("backup", "copier-a", "writer-a", "reader-b"):
         settings = environment(pods("everything")[f"wallet-{name}"])
         assert settings["EWALLET_BACKUP"] == "s3://bucket/archive"
         assert settings["EWALLET_BACKUP_SECRET_FILE"] == "/secrets/nats/backup-secret"  # noqa: S105
+
+
+def test_each_of_several_groups_gets_a_copier_and_a_single_group_none() -> None:
+    found = pods("everything")
+    assert environment(found["wallet-backup"])["EWALLET_BACKUP_COPIERS"] == "2"
+    for number, group in enumerate("ab"):
+        assert found[f"wallet-copier-{group}"]["containers"][0]["args"][-1] == f"--copier={number}"
+    resized = [each for each in of_kind("everything", "StatefulSet") if '"7Gi"' in json.dumps(each)]
+    assert [each["metadata"]["name"] for each in resized] == ["wallet-copier-a", "wallet-copier-b"]
+    assert "copier" not in json.dumps(rendered("restore")).lower()
 
 
 def test_a_restore_gets_the_old_secret_and_runs_before_the_backup_service() -> None:

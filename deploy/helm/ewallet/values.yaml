@@ -152,6 +152,11 @@ backup:
   nodeSelector: {}
   tolerations: []
 
+# With several groups, each gets a copier, which backs up an equal share of the partitions. Copiers
+# take replicas, storage, resources, extraEnv, nodeSelector and tolerations from `backup`, unless you
+# set them here. Each needs the disk for its share, and the memory for two snapshot processes.
+copier: {}
+
 # Backup files, each with the whole history.
 export:
   url: "" # s3://bucket/prefix/ enables a CronJob that adds a file there

@@ -8,7 +8,7 @@ it after they have changed. */}}
 {{- with and (ne .component "nats") (include "ewallet.natsCaSecret" $root) }}
   {{- $read = append $read (dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .)) }}
 {{- end }}
-{{- $usesStorage := has .component (list "writer" "reader" "backup") }}
+{{- $usesStorage := has .component (list "writer" "reader" "backup" "copier") }}
 {{- if $usesStorage }}
   {{- $read = append $read (include "ewallet.backupSecretData" $root) }}
 {{- end }}

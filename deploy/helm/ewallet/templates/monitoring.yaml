@@ -24,20 +24,22 @@ spec:
       {{- end }}
       relabelings: # the alerts look for a job whose name contains `ewallet`
         - {action: replace, targetLabel: job, replacement: ewallet-{{ $name }}}
+{{- range $component := gt (len $.Values.groups) 1 | ternary (list "backup" "copier") (list "backup") }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- merge (dict "name" (printf "%s-backup" $name)) $metadata | toYaml | nindent 2 }}
+  {{- merge (dict "name" (printf "%s-%s" $name $component)) $metadata | toYaml | nindent 2 }}
 spec:
   selector:
     matchLabels:
-      {{- include "ewallet.selector" (dict "root" $ "component" "backup") | nindent 6 }}
+      {{- include "ewallet.selector" (dict "root" $ "component" $component) | nindent 6 }}
   endpoints:
     - port: metrics
-      interval: {{ .interval }}
+      interval: {{ $.Values.monitoring.serviceMonitor.interval }}
       relabelings:
-        - {action: replace, targetLabel: job, replacement: wallet-backup}
+        - {action: replace, targetLabel: job, replacement: wallet-{{ $component }}}
+{{- end }}
 {{- end }}
 {{- if .Values.monitoring.prometheusRule.enabled }}
 ---
