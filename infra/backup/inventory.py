@@ -4,7 +4,7 @@ A part's name has only its first stream sequence, so a listing shows neither a g
 was copied in half. The backup service therefore reads each file once, and notes in a sealed
 inventory where it ends. A file is read again only if its size or its time has changed.
 
-Copiers store a shard for each journal, in a subfolder, so that none replaces another's entries.
+Copiers store a shard for each journal, named like its stream, so none replaces another's entries.
 
 All calls block, and raise OSError and the errors of `Archive.lineage`.
 """
@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from contracts.subjects import journal_stream
 from infra.backup.archive import Archive
 from infra.backup.base import Base, JournalBase, journal_base
 from infra.backup.locations import Stat
@@ -69,11 +70,16 @@ class Inventory:
     """The files of one timeline that have been read."""
 
     def __init__(
-        self, archive: Archive, timeline: str, secret: str | None, shard: str = ""
+        self,
+        archive: Archive,
+        timeline: str,
+        secret: str | None,
+        shard: str = "",
+        only: Iterable[int] | None = None,
     ) -> None:
         """Load the newest authentic inventory. Without one, every file counts as unread.
 
-        With a `shard`, ignore the other shards, and store only that one.
+        `store` replaces that `shard`. With `only`, the shards of other partitions are not loaded.
         """
         self._archive = archive
         self._location = archive.location
@@ -83,7 +89,7 @@ class Inventory:
         self._shard = shard
         self._own: dict[str, _Entry] = {}
         """The entries that `store` would replace."""
-        self._stored = self._load(secret)
+        self._stored = self._load(secret, only)
         self._entries: dict[str, _Entry] = {}
         """By name, the files that the last search for holes came across."""
         self.has_unread = False
@@ -219,13 +225,14 @@ class Inventory:
     def _read_file(self, name: str, file: StoredFile, stat: Stat) -> _Entry:
         return _Entry(stat, is_intact(self._location, name, file))
 
-    def _load(self, secret: str | None) -> dict[str, _Entry]:
+    def _load(self, secret: str | None, only: Iterable[int] | None) -> dict[str, _Entry]:
         """Return the entries of the newest authentic object in each shard that counts."""
         prefix = _prefix(self._timeline)
+        wanted = {"", self._shard, *map(journal_stream, only or ())}
         shards: dict[str, dict[str, _Entry]] = {}
         for each in reversed(self._location.names(prefix)):
             shard, _, number = each.rpartition("/")
-            is_wanted = not self._shard or shard in {"", self._shard}
+            is_wanted = only is None or shard in wanted
             if shard in shards or not is_wanted:
                 continue
             name = f"{prefix}/{each}"

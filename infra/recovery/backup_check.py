@@ -69,7 +69,7 @@ async def lasting_holes(
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
     if base is None and (digest := await broker.value(BASE_SUBJECT)):
         base = await in_archive_thread(_vouched_base, archive.location, timeline, digest.data)
-    inventory = await in_archive_thread(Inventory, archive, timeline, secret)
+    inventory = await in_archive_thread(partial(Inventory, archive, timeline, secret, only=ends))
     holes = await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
     return HoleSearch(holes, is_complete=not inventory.has_unread)
 

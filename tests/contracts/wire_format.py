@@ -30,6 +30,7 @@ from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.totals import encode_totals
 from contracts.versions import RELEASE, Version
+from ewallet.backup.service import copier_messages
 from ewallet.history import file as backup
 from ewallet.nats.permissions import permissions_of_roles
 from infra.backup.archive import _Part
@@ -61,6 +62,8 @@ _MESSAGES: Final[dict[str, Any]] = {
     "archive part": _Part,
     "backup header": backup.Header,
     "backup end": backup.End,
+    "copier request": copier_messages.CopierRequest,
+    "copier response": copier_messages.CopierResponse,
 }
 
 

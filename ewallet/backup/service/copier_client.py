@@ -16,11 +16,11 @@ from ewallet.backup.service.copier_messages import (
     HOLD_S,
     OWN_COPY,
     Close,
+    CopierRequest,
+    CopierResponse,
     Finish,
     Open,
     Read,
-    Request,
-    Response,
     Step,
     StoreTail,
 )
@@ -58,18 +58,19 @@ class RemoteCopier:
         self._shared_subject = copier_subject(copy_id, number)
         self._subject = self._shared_subject
         self._sequence = 0
+        self._last_request = b""
         self._clock = asyncio.get_running_loop().time
         self._started_by_s = self._clock() + _START_S
 
-    async def take(self, session: str, step: Step) -> Response | None:
+    async def take(self, session: str, step: Step) -> CopierResponse | None:
         """Return a step's outcome, however long it takes. After a failure, return None."""
         self._sequence += 1
-        request = msgpack.encode(Request(session, self._sequence, step))
+        request = self._last_request = msgpack.encode(CopierRequest(session, self._sequence, step))
         slow_s = self._clock() + _SLOW_S
         while True:
             try:
                 data = await self._broker.request(self._subject, request, timeout_s=_RESPONSE_S_MAX)
-                response = msgpack.decode(data, type=Response)
+                response = msgpack.decode(data, type=CopierResponse)
             except (BrokerError, DecodeError):
                 if self._clock() < self._started_by_s:
                     await asyncio.sleep(_START_POLL_S)
@@ -87,6 +88,11 @@ class RemoteCopier:
                 self.delay = slow
                 _log.warning("%s", slow)
 
+    async def keep_alive(self) -> None:
+        """Repeat the last request, so that the session outlasts the wait for a slow copier."""
+        with suppress(BrokerError):
+            await self._broker.request(self._subject, self._last_request, timeout_s=HOLD_S)
+
     def fail(self, problem: str) -> None:
         """Note a failure, and give a standby the chance to take the next session."""
         self.delay = f"{self._title} {problem.removesuffix('.')}."
@@ -94,7 +100,7 @@ class RemoteCopier:
 
     async def close(self, session: str) -> None:
         """End a session, if the copier can be reached."""
-        request = msgpack.encode(Request(session, self._sequence + 1, Close()))
+        request = msgpack.encode(CopierRequest(session, self._sequence + 1, Close()))
         with suppress(BrokerError):
             await self._broker.request(self._subject, request, timeout_s=HOLD_S)
 
@@ -203,15 +209,27 @@ class GroupCopiers:
         """Respond on BACKUP_DELAY_SUBJECT. Without a delay, leave that to another service."""
         return " ".join(each.delay for each in self._copiers if each.delay).encode() or None
 
-    async def _take(self, steps: Sequence[Step]) -> list[Response]:
+    async def _take(self, steps: Sequence[Step]) -> list[CopierResponse]:
         """Give each copier its step, and wait for all of them."""
         taking = {
-            copier: copier.take(self._session, step)
+            copier: asyncio.create_task(copier.take(self._session, step))
             for copier, step in zip(self._copiers, steps, strict=True)
             if copier not in self._failed
         }
+        try:
+            while not all(task.done() for task in taking.values()):
+                _, slow = await asyncio.wait(taking.values(), timeout=_SLOW_S)
+                if slow:
+                    waiting = [
+                        copier for copier, task in taking.items() if task.done() and task.result()
+                    ]
+                    await asyncio.gather(*(each.keep_alive() for each in waiting))
+        finally:
+            for task in taking.values():
+                task.cancel()
         responses = []
-        for copier, response in zip(taking, await asyncio.gather(*taking.values()), strict=True):
+        for copier, task in taking.items():
+            response = task.result()
             if response is None:
                 self._failed.add(copier)
             else:

@@ -68,7 +68,7 @@ class Close(Struct, frozen=True, tag="close"):
 Step = Open | Read | Finish | StoreTail | Close
 
 
-class Request(Struct, frozen=True):
+class CopierRequest(Struct, frozen=True):
     """One step of a session."""
 
     session: RandomId
@@ -77,7 +77,7 @@ class Request(Struct, frozen=True):
     step: Step
 
 
-class Response(Struct, frozen=True):
+class CopierResponse(Struct, frozen=True):
     """A step's outcome. Only the fields for that step are set."""
 
     process: RandomId

@@ -17,11 +17,11 @@ from ewallet.backup.service.copier_messages import (
     HOLD_S,
     OWN_COPY,
     Close,
+    CopierRequest,
+    CopierResponse,
     Finish,
     Open,
     Read,
-    Request,
-    Response,
     StoreTail,
 )
 from ewallet.backup.service.cut_writer import Limits
@@ -49,7 +49,7 @@ class _Session:
     """None until the location is proved."""
     timeline: str = ""
     sequence: int = 0
-    step: asyncio.Task[Response] | None = None
+    step: asyncio.Task[CopierResponse] | None = None
     """Carries out the request with that sequence."""
     used_s: float = 0.0
     snapshot_failures: int = 0
@@ -70,7 +70,7 @@ class CopierServer:
         data_dir: Path | None = None,
         missing_parts: Callable[[], int | None] = lambda: None,
     ) -> None:
-        """`missing_parts` returns that field of a `Response`. For the rest, see `CutWriter`."""
+        """`missing_parts` returns that field of a response. For the rest, see `CutWriter`."""
         self.cut: Cut | None = None
         """The newest stored cut, without messages. None while no service uses this process."""
         self.partitions: Collection[int] = ()
@@ -103,17 +103,17 @@ class CopierServer:
                 await self._close_unused(_EXPIRY_S)
 
     async def _respond(self, data: bytes) -> bytes:
-        return msgpack.encode(await self._response_to(msgpack.decode(data, type=Request)))
+        return msgpack.encode(await self._response_to(msgpack.decode(data, type=CopierRequest)))
 
-    async def _response_to(self, request: Request) -> Response:
+    async def _response_to(self, request: CopierRequest) -> CopierResponse:
         if isinstance(request.step, Close):
             await self._close(request.session)
-            return Response(self._id)
+            return CopierResponse(self._id)
         if isinstance(request.step, Open) and request.session not in self._sessions:
             if len(self._sessions) >= _SESSIONS_MAX:
                 await self._close(min(self._sessions, key=lambda n: self._sessions[n].used_s))
             self._sessions.setdefault(request.session, _Session())
-        ended = Response(self._id, error="its session has ended, and a new one will follow")
+        ended = CopierResponse(self._id, error="its session has ended, and a new one will follow")
         session = self._sessions.get(request.session)
         if session is None or request.sequence < session.sequence:
             return ended
@@ -124,7 +124,7 @@ class CopierServer:
         step = session.step
         await asyncio.wait([step], timeout=HOLD_S)
         if not step.done():
-            return Response(self._id, is_done=False)
+            return CopierResponse(self._id, is_done=False)
         if step.cancelled():
             return ended
         if error := step.exception():
@@ -132,21 +132,21 @@ class CopierServer:
             return self._failure(error)
         return step.result()
 
-    def _failure(self, error: BaseException) -> Response:
+    def _failure(self, error: BaseException) -> CopierResponse:
         reason = str(error) or repr(error)
         if reason != self._logged:
             self._logged = reason
             is_bug = not isinstance(error, (FatalError, *STORAGE_ERRORS))
             _log.warning("This copier has failed: %s", reason, exc_info=error if is_bug else None)
-        return Response(self._id, error=reason)
+        return CopierResponse(self._id, error=reason)
 
-    async def _take(self, session: _Session, request: Request) -> Response:
+    async def _take(self, session: _Session, request: CopierRequest) -> CopierResponse:
         match request.step, session.copier:
             case Open() as opening, None:
                 await self._open(session, opening, request.session)
-                return Response(self._id)
+                return CopierResponse(self._id)
             case Read(round_), JournalCopier() as copier:
-                return Response(self._id, growth=await copier.read(round_))
+                return CopierResponse(self._id, growth=await copier.read(round_))
             case Finish() as finish, JournalCopier() as copier:
                 return await self._finish(session, copier, finish)
             case StoreTail(number, after), JournalCopier() as copier:
@@ -154,7 +154,7 @@ class CopierServer:
                 tail = await in_archive_thread(
                     store_tail, self._location, session.timeline, number, journals
                 )
-                return Response(self._id, tail=tail)
+                return CopierResponse(self._id, tail=tail)
             case _:
                 raise FatalError("the service has sent a step out of order")
 
@@ -189,12 +189,14 @@ class CopierServer:
                 " settings and mounts"
             ) from None
 
-    async def _finish(self, session: _Session, copier: JournalCopier, step: Finish) -> Response:
+    async def _finish(
+        self, session: _Session, copier: JournalCopier, step: Finish
+    ) -> CopierResponse:
         if step.has_loss:
             self.loss_count += 1
         ends = await copier.finish(step.idle_until_ms)
         if ends is None:
-            return Response(self._id)
+            return CopierResponse(self._id)
         if self._limits.reads_in_bulk:
             await copier.pause()
         self.cut = step.stored
@@ -203,7 +205,7 @@ class CopierServer:
         ends = replace(ends, journals=tips)
         failures = self.snapshot_failures - session.snapshot_failures
         session.snapshot_failures = self.snapshot_failures
-        return Response(
+        return CopierResponse(
             self._id, ends=ends, missing_parts=self._missing_parts(), snapshot_failures=failures
         )
 

@@ -1,0 +1,369 @@
+"""Copiers keep the backup's guarantees, whatever happens to them or to their service."""
+
+import asyncio
+import shutil
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from contracts.partitions import all_partitions, with_coordinator
+from contracts.slot_map import SlotMap
+from contracts.subjects import BACKUP_DELAY_SUBJECT, SLOT_MAP_SUBJECT
+from contracts.versions import OLDEST_COMPATIBLE
+from ewallet.backup.service.copier_client import CopierError, GroupCopiers
+from ewallet.backup.service.copier_messages import OWN_COPY
+from ewallet.backup.service.copier_server import CopierServer
+from ewallet.backup.service.cut_writer import CutWriter, Limits
+from ewallet.backup.service.refill import refill
+from ewallet.cli.operator.backup_status import show_status
+from ewallet.history.source import DamagedHistoryError
+from ewallet.history.stored_cuts import read_cut
+from infra.backup.archive import Archive
+from infra.backup.cut_counter import CutCounter
+from infra.backup.inventory import Inventory
+from infra.backup.locations import Folder
+from infra.broker.port import Extent
+from infra.broker.slot_map import encode_slot_map, raise_cluster_version
+from infra.runtime.process import FatalError
+from tests.ewallet.backup.backup_world import (
+    PARTITIONS,
+    by_partition,
+    check_recovers,
+    frames_of,
+    history,
+    restored,
+)
+from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
+from tests.proxy.world import Services, running
+from tests.support.previous_release import extract_previous_release
+from tests.system.commands import COMMAND_S_MAX, environment
+from writer.service.backup_watch import BackupWatch
+
+pytestmark = [pytest.mark.slow, pytest.mark.virtual_time]
+
+
+@dataclass
+class Site:
+    """A wallet of three partitions, whose services and copiers end with the test."""
+
+    wallet: GrowingWallet
+    folder: Folder
+    stack: AsyncExitStack
+    copy_id: str = OWN_COPY
+
+    async def copier(
+        self, number: int, folder: Folder | None = None, secret: str = SECRET
+    ) -> AsyncExitStack:
+        """Start a copier. Closing the result ends it."""
+        server = CopierServer(self.wallet.broker, folder or self.folder, secret, limits=SMALL)
+        process = await self.stack.enter_async_context(AsyncExitStack())
+        await process.enter_async_context(running(server.run(number, self.copy_id)))
+        await asyncio.sleep(1)
+        return process
+
+    async def copiers(self, count: int = 2) -> list[AsyncExitStack]:
+        return [await self.copier(number) for number in range(count)]
+
+    async def service(self, count: int = 2, limits: Limits = SMALL, **options: Any) -> CutWriter:
+        place = self.wallet.broker, self.folder, SECRET
+        copiers = GroupCopiers(*place, count, self.copy_id) if count else None
+        service = CutWriter(*place, limits=limits, copiers=copiers, **options)
+        return await self.stack.enter_async_context(service)
+
+    async def check_follows(self, service: CutWriter, frames: int = 10) -> None:
+        await self.wallet.grow(frames)
+        await service.catch_up()
+        assert await backed_up(self.folder) == self.wallet.count
+
+    async def begin_upgrade(self) -> None:
+        slots = encode_slot_map(SlotMap(PARTITIONS), OLDEST_COMPATIBLE)
+        await self.wallet.broker.put(SLOT_MAP_SUBJECT, slots)
+
+    def files(self, kind: str) -> list[Path]:
+        return sorted(self.folder.path.glob(f"recent/*/{kind}/*"))
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    world = Services(tmp_path / "services")
+    world.server.generation = 1  # the timeline
+    wallet = await GrowingWallet.on(world.connect())
+    async with AsyncExitStack() as stack:
+        yield Site(wallet, new_folder(tmp_path / "backup"), stack)
+
+
+def new_folder(path: Path) -> Folder:
+    path.mkdir()
+    return Folder(path)
+
+
+@pytest.mark.parametrize("limits", [SMALL, SMALL._replace(increments=300, tails=6)])
+async def test_each_cut_is_complete_and_tails_are_deleted_with_their_cuts(
+    site: Site, limits: Limits
+) -> None:
+    await site.copiers()
+    service = await site.service(limits=limits)
+    for _ in range(11):
+        await site.check_follows(service)
+        await service.prune()
+    assert [int(each.name) for each in site.files("cuts")] == [7, 8, 9, 10, 11]
+    assert [int(each.name[:12]) for each in site.files("tails")] == sorted([7, 8, 9, 10, 11] * 2)
+    whole = stored(site.folder).cut
+    assert whole.complete_ms == whole.taken_ms - 2_500, "idle partitions don't hold it back"
+    assert read_cut(site.folder, whole.timeline, SECRET, [2]) == whole.of([2])
+
+
+async def test_a_wallet_recovers_from_each_cut_that_copiers_took_while_it_wrote(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wallet = site.wallet
+    transfers = history(1, transfers=80).transfers
+    rng = Random(1)
+    extent = wallet.broker.extent
+
+    async def late_extent(stream: str) -> Extent:
+        await asyncio.sleep(rng.random() ** 3)
+        return await extent(stream)
+
+    async def write() -> None:
+        while wallet.count < 120:
+            await wallet.grow(1)
+            await asyncio.sleep(0.05)
+
+    await site.copiers(3)
+    service = await site.service(3)
+    await service.catch_up()
+    monkeypatch.setattr(wallet.broker, "extent", late_extent)
+    async with running(write()):
+        while wallet.count < 120:
+            await service.advance()
+            check_recovers(restored(by_partition(await frames_of(stored(site.folder)))), transfers)
+
+
+async def test_every_journal_has_one_copier_however_their_number_changes(site: Site) -> None:
+    await site.copiers(5)
+    for count in (2, 0, 5, 1):
+        service = await site.service(count)
+        await site.check_follows(service)
+        assert service.cut
+        copied = sorted(partition for tail in service.cut.tails for partition in tail.partitions)
+        assert copied == (all_partitions(PARTITIONS) if count else [])
+
+
+async def test_two_services_share_doubled_copiers_and_a_standby_takes_over(site: Site) -> None:
+    first_copiers = await site.copiers()
+    one = await site.service()
+    await site.check_follows(one)
+    await site.copiers()
+    other = await site.service()
+    for _ in range(4):
+        await site.wallet.grow()
+        assert any(await asyncio.gather(one.advance(), other.advance()))
+        assert await backed_up(site.folder) == site.wallet.count
+        for service in (one, other):
+            await site.check_follows(service, 5)
+            await service.prune()
+    await first_copiers[1].aclose()
+    with pytest.raises(CopierError):
+        await one.advance()
+    await site.check_follows(one)
+
+
+async def test_a_dead_copier_is_named_in_the_status_while_the_others_store_their_parts(
+    site: Site, tmp_path: Path
+) -> None:
+    await site.copier(0)
+    service = await site.service()
+    await site.wallet.grow(60)
+    named = "Copier 1 (partitions 1-2) doesn't respond"
+    with pytest.raises(CopierError, match=r"^Copier 1"):
+        await service.advance()
+    assert not site.files("cuts")
+    assert [*site.folder.path.glob("EVT_0-*/*")]
+
+    assert service.copiers
+    await site.wallet.broker.serve(BACKUP_DELAY_SUBJECT, service.copiers.describe_delay)
+    faults = dict[str, str]()
+    watch = BackupWatch(site.wallet.broker, Archive(site.folder), SECRET, tmp_path)
+    async with running(watch.run(PARTITIONS, faults)):
+        await asyncio.sleep(120)
+        (fault,) = faults.values()
+        assert named in fault
+        await site.copier(1)
+        await site.check_follows(service)
+        await asyncio.sleep(30)
+        assert not faults
+    assert await service.copiers.describe_delay(b"") is None
+
+
+async def test_a_slow_copier_is_named_and_awaited(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.copiers()
+    service = await site.service()
+    await site.check_follows(service)
+    extent = site.wallet.broker.extent
+    is_cured = asyncio.Event()
+
+    async def stalled_extent(stream: str) -> Extent:
+        if stream == "EVT_2":
+            await is_cured.wait()
+        return await extent(stream)
+
+    await site.wallet.grow()
+    monkeypatch.setattr(site.wallet.broker, "extent", stalled_extent)
+    advancing = asyncio.create_task(service.advance())
+    await asyncio.sleep(600)
+    assert service.copiers
+    delay = await service.copiers.describe_delay(b"")
+    assert delay
+    assert delay.startswith(b"Copier 1 (partitions 1-2) is slow")
+    is_cured.set()
+    assert await advancing
+    assert await backed_up(site.folder) == site.wallet.count
+
+
+@pytest.mark.parametrize("wrong", ["location", "secret"])
+async def test_a_copier_with_another_location_or_secret_stores_nothing(
+    site: Site, tmp_path: Path, wrong: str
+) -> None:
+    _, right = await site.copiers()
+    await site.check_follows(await site.service())
+    await right.aclose()
+    folder = site.folder
+    if wrong == "location":
+        folder = Folder(shutil.copytree(folder.path, tmp_path / "exact-copy"))
+    await site.copier(1, folder, "another" if wrong == "secret" else SECRET)
+    before = {*folder.path.glob("EVT_[12]*/*")}
+    await site.wallet.grow(80)
+    with pytest.raises(CopierError, match=f"Copier 1 .* its {wrong}"):
+        await (await site.service()).advance()
+    assert {*folder.path.glob("EVT_[12]*/*")} == before
+    assert await backed_up(site.folder) == 10
+
+
+async def test_no_cut_is_stored_after_a_copiers_disk_was_swapped(
+    site: Site, tmp_path: Path
+) -> None:
+    mount = tmp_path / "mount"
+    mount.symlink_to(site.folder.path)
+    await site.copier(0)
+    await site.copier(1, Folder(mount))
+    service = await site.service()
+    await site.check_follows(service)
+    mount.unlink()
+    shutil.copytree(site.folder.path, mount)
+    await site.wallet.grow()
+    with pytest.raises(CopierError, match=r"Copier 1 .* stores files that are not in"):
+        await service.advance()
+    assert await backed_up(site.folder) == 10
+
+
+async def test_a_swapped_or_missing_tail_is_detected_and_a_full_cut_supersedes_it(
+    site: Site,
+) -> None:
+    await site.copiers()
+    service = await site.service()
+    await site.check_follows(service)
+    one, other = site.files("tails")
+    one.write_bytes(other.read_bytes())
+    with pytest.raises(DamagedHistoryError, match=f"{one.name}, which is damaged or forged"):
+        stored(site.folder)
+    assert not await show_status(site.folder, SECRET)
+    one.unlink()
+    with pytest.raises(DamagedHistoryError, match=f"{one.name}, which is missing"):
+        stored(site.folder)
+    await site.wallet.grow()
+    with pytest.raises(FatalError, match="has vanished"):
+        await service.advance()
+    await site.check_follows(service)
+
+
+async def test_copiers_store_nothing_for_a_data_folder_that_was_left_behind(
+    site: Site, tmp_path: Path
+) -> None:
+    await site.copiers()
+    CutCounter(tmp_path / "data", site.folder).provide()
+    clone = shutil.copytree(tmp_path / "data", tmp_path / "clone")
+    await site.check_follows(await site.service(data_dir=tmp_path / "data"))
+    before = site.folder.names(".")
+    await site.wallet.grow(60)
+    with pytest.raises(FatalError, match="has gone on without it"):
+        await (await site.service(data_dir=clone)).advance()
+    assert site.folder.names(".") == before
+
+
+async def test_a_second_copy_has_copiers_of_its_own(site: Site, tmp_path: Path) -> None:
+    second = Site(site.wallet, new_folder(tmp_path / "second"), site.stack, "second")
+    await site.copiers(3)
+    await second.copiers(3)
+    for each in (site, second, site, second):
+        await each.check_follows(await each.service(3))
+
+
+async def test_each_copier_checks_its_own_parts_and_together_they_leave_none_unread(
+    site: Site,
+) -> None:
+    archive = Archive(site.folder, part_bytes=SMALL.part_bytes)
+    await site.copiers()
+    await site.check_follows(await site.service(), 120)
+    cut = stored(site.folder).cut
+    (lost,) = site.folder.path.glob("EVT_2-*/1")
+    lost.unlink()
+    for partitions, is_last in (([], False), (with_coordinator([0]), False), ([1, 2], True)):
+        assert await refill(site.wallet.broker, archive, cut, SECRET, partitions) == []
+        assert lost.exists() == is_last
+        inventory = Inventory(archive, cut.timeline, SECRET)
+        inventory.holes(cut.stored_ends, None, may_read=False)
+        assert inventory.has_unread != is_last
+
+
+async def test_copiers_begin_only_once_the_upgrade_is_finalized(site: Site) -> None:
+    await site.begin_upgrade()
+    service = await site.service()
+    await site.check_follows(service)
+    assert not site.files("tails")
+    await raise_cluster_version(site.wallet.broker)
+    await site.copiers()
+    await site.check_follows(service)
+    assert site.files("tails")
+
+
+@pytest.mark.nightly
+async def test_the_previous_release_reads_cuts_until_finalization_and_rejects_those_of_copiers(
+    site: Site, tmp_path: Path
+) -> None:
+    previous = extract_previous_release(new_folder(tmp_path / "previous").path)
+
+    def run_previous(*words: object) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [sys.executable, "-m", "ewallet", *map(str, words)],
+            cwd=previous,
+            env=environment(PYTHONPATH=f"{previous}/clients/python/src"),
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_S_MAX,
+            check=False,
+        )
+
+    await site.begin_upgrade()
+    await site.copiers()
+    service = await site.service()
+    await site.check_follows(service)
+    replayed = run_previous("replay", "--backup", site.folder)
+    assert replayed.returncode == 0, replayed.stderr
+
+    await raise_cluster_version(site.wallet.broker)
+    await site.check_follows(service)
+    restore = "restore", "--without-secret", "--data-dir", tmp_path / "restored"
+    for command in (("verify", "--backup"), ("backup", "status"), restore):
+        ended = run_previous(*command, site.folder)
+        assert ended.returncode
+        assert f"and this program is {OLDEST_COMPATIBLE}" in ended.stderr
