@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
 
+from contracts.chain import tip_after
 from contracts.partitions import all_partitions, with_coordinator
 from contracts.slot_map import SlotMap
-from contracts.subjects import BACKUP_DELAY_SUBJECT, SLOT_MAP_SUBJECT
+from contracts.subjects import BACKUP_DELAY_SUBJECT, SLOT_MAP_SUBJECT, journal_stream
 from contracts.versions import OLDEST_COMPATIBLE
 from ewallet.backup.service.copier_client import CopierError, GroupCopiers
 from ewallet.backup.service.copier_messages import OWN_COPY
@@ -40,7 +40,14 @@ from tests.ewallet.backup.backup_world import (
     history,
     restored,
 )
-from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
+from tests.ewallet.backup.growing_wallet import (
+    SECRET,
+    SMALL,
+    GrowingWallet,
+    all_frames,
+    backed_up,
+    stored,
+)
 from tests.proxy.world import Services, running
 from tests.support.previous_release import extract_previous_release
 from tests.system.commands import COMMAND_S_MAX, environment
@@ -120,31 +127,32 @@ async def test_each_cut_is_complete_and_tails_are_deleted_with_their_cuts(
     assert read_cut(site.folder, whole.timeline, SECRET, [2]) == whole.of([2])
 
 
-async def test_a_wallet_recovers_from_each_cut_that_copiers_took_while_it_wrote(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("late", range(PARTITIONS))
+async def test_a_cut_has_the_causes_of_frames_that_only_the_last_copier_saw_at_first(
+    site: Site, monkeypatch: pytest.MonkeyPatch, late: int
 ) -> None:
     wallet = site.wallet
-    transfers = history(1, transfers=80).transfers
-    rng = Random(1)
+    await site.copiers(3)
+    service = await site.service(3)
+    await site.check_follows(service)
     extent = wallet.broker.extent
 
     async def late_extent(stream: str) -> Extent:
-        await asyncio.sleep(rng.random() ** 3)
+        if stream == journal_stream(late):
+            monkeypatch.setattr(wallet.broker, "extent", extent)
+            await asyncio.sleep(5)  # the other copiers have found nothing new by then
+            await wallet.grow(60)
         return await extent(stream)
 
-    async def write() -> None:
-        while wallet.count < 120:
-            await wallet.grow(1)
-            await asyncio.sleep(0.05)
-
-    await site.copiers(3)
-    service = await site.service(3)
-    await service.catch_up()
     monkeypatch.setattr(wallet.broker, "extent", late_extent)
-    async with running(write()):
-        while wallet.count < 120:
-            await service.advance()
-            check_recovers(restored(by_partition(await frames_of(stored(site.folder)))), transfers)
+    assert await service.advance()
+    found = stored(site.folder)
+    cut_ms = found.cut.tips[late].at_ms
+    due = [(n, data) for n, data in all_frames()[:70] if tip_after(data).at_ms <= cut_ms]
+    assert len(due) > 10
+    journals = by_partition(await frames_of(found))
+    assert journals == by_partition(due)
+    check_recovers(restored(journals), history(1, transfers=80).transfers)
 
 
 async def test_every_journal_has_one_copier_however_their_number_changes(site: Site) -> None:
