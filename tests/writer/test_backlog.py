@@ -21,6 +21,7 @@ from contracts.subjects import command_subject, journal_stream, step_subject
 from tests.support.chained_frames import expiring
 from tests.support.transfer_batches import batch_frame_of, queued
 from tests.writer.running import PARTITIONS, WriterCluster
+from tests.writer.world import Cores, opened
 from writer.core.machine import MessageCommitGroup
 from writer.service.queue import Queued, may_extend_run, next_commit_group, queued_steps
 
@@ -58,6 +59,26 @@ def test_only_acknowledgements_overtake_ranges_of_credits(behind: Queued) -> Non
     assert isinstance(commit_group, MessageCommitGroup)
     assert len(commit_group.frames) == 2
     assert [*buffer] == [RANGE, second_range, behind, acknowledgement]
+
+
+def test_the_next_leader_resumes_the_queue_before_a_range_that_was_overtaken() -> None:
+    world = Cores(PARTITIONS)
+    opened(world, payer=0)
+    world.transfer_batch(*payments(world.account("payer", 0), FOREIGN))
+    in_queue: dict[int, StepMessage] = {
+        101: Acknowledgement(1, 0, 1, 1),
+        102: credit_range(0),
+        103: ACKNOWLEDGEMENT,
+    }
+    buffer = deque[Queued](
+        queued_steps(sequence, StepFrame("writer", sequence, [step]))
+        for sequence, step in in_queue.items()
+    )
+    commit_group = next_commit_group(buffer)
+    assert isinstance(commit_group, MessageCommitGroup)
+    assert len(world.decide(0, *commit_group.frames)) == 2
+    world.restart(0)
+    assert world.machines[0].position.sequence == 101
 
 
 def test_a_run_of_batches_is_no_larger_than_a_full_one_and_delays_no_single_credit() -> None:

@@ -84,7 +84,8 @@ class QueuedFrame(Struct, frozen=True):
     """A frame consumed from the queue."""
 
     sequence: int
-    """Stream sequence in the queue; 0 if it was sent within this process, or resumes after a wait.
+    """Stream sequence in the queue; 0 if it was sent within this process, resumes after a wait,
+    or overtakes ranges of credits.
     """
     frame: CommandFrame | StepFrame
     is_part: bool = False
