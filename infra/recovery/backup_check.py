@@ -58,12 +58,16 @@ async def lasting_holes(
     `only` limits the search to some partitions. Raise BrokerError or OSError.
     """
     ends = {}
-    for partition in only or all_partitions(partition_count):
+    is_any_truncated = False
+    for partition in all_partitions(partition_count):
         extent = await broker.extent(journal_stream(partition))
         is_whole_in_nats = extent.first <= 1
         needed_through = 0 if is_whole_in_nats else extent.first
-        ends[partition] = StoredEnd(extent.archived_as, needed_through)
-    if not any(each.stream_sequence for each in ends.values()):
+        if not is_whole_in_nats:
+            is_any_truncated = True  # a restore may then need the base of every partition
+        if not only or partition in only:
+            ends[partition] = StoredEnd(extent.archived_as, needed_through)
+    if not is_any_truncated:
         return HoleSearch([], is_complete=True)
     timeline = await wallet_timeline(broker)
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
