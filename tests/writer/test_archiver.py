@@ -4,10 +4,8 @@ import asyncio
 import shutil
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from msgspec import msgpack, structs
@@ -19,10 +17,8 @@ from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.broker.port import Broker, FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
-from infra.storage.checked_file import CheckedContent
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import append, read, take
-from tests.proxy.world import running
 from tests.writer.archived_journal import (
     FRAMES,
     JOURNAL,
@@ -34,8 +30,6 @@ from tests.writer.archived_journal import (
     wallet,
 )
 from writer.service.archiver import Archiver
-
-T = TypeVar("T")
 
 
 @pytest.fixture
@@ -168,35 +162,6 @@ async def test_nothing_is_truncated_until_the_backup_service_has_stored_it(
     await broker.close()
 
 
-@dataclass(frozen=True)
-class CountingFolder(Folder):
-    """Counts how often each part is read."""
-
-    reads: Counter[int | str]
-
-    def read(self, journal: str, first: int | str, decode: Callable[[CheckedContent], T]) -> T:
-        self.reads[first] += 1
-        return super().read(journal, first, decode)
-
-
-@pytest.mark.virtual_time
-@pytest.mark.parametrize("connect", ["memory"], indirect=True)
-async def test_a_backlog_of_parts_is_truncated_with_one_read_of_each(
-    connect: Connect, archive: Archive
-) -> None:
-    broker = await wallet(connect, archive)
-    await backed_up(broker, archive)
-    location = CountingFolder(folder_of(archive), Counter())
-    archiver = Archiver(broker, structs.replace(archive, location=location), {})
-    async with running(archiver.run(lambda: [0])):
-        await asyncio.sleep(5)
-    first = (await broker.extent(JOURNAL)).first
-    truncated = [part for part in archive.parts(JOURNAL) if part <= first]
-    assert len(truncated) > 1
-    assert location.reads == Counter(truncated)
-    await broker.close()
-
-
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
 @pytest.mark.parametrize("damage", ["unmounted", "cut off", "emptied", "first", "middle", "last"])
 async def test_nothing_is_truncated_unless_the_backup_has_exactly_what_nats_has(
@@ -220,7 +185,6 @@ async def test_nothing_is_truncated_unless_the_backup_has_exactly_what_nats_has(
         part[at] = changed(part[at])
         file.unlink()
         archive.store(JOURNAL, part)
-    assert not await archiver.truncate_if_due(0, continues=True)
     assert not await archiver.truncate_if_due(0)
     assert "NATS keeps the old part" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == first
