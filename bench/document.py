@@ -24,7 +24,7 @@ from bench.reports.estimates import LIVE_HEAD, PAIRS_HEAD, Pairs, pairs_row
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
-from bench.reports.million import LAYOUTS_HEAD, Layout, layout_row, verdict
+from bench.reports.million import STAGES_HEAD, Round, round_of, stage_rows, totals, verdict
 from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_rows
 from bench.reports.scale import (
     CAPACITY_HEAD,
@@ -154,9 +154,9 @@ def _paired(run: str, summaries: Sequence[Pairs]) -> dict[str, str]:
     return {"paired": f"{run}\n\n{markdown(PAIRS_HEAD, map(pairs_row, summaries))}"}
 
 
-def _million(run: str, summaries: Sequence[Layout]) -> dict[str, str]:
-    layouts = markdown(LAYOUTS_HEAD, map(layout_row, summaries))
-    return {"million": f"{run}\n\n{layouts}\n\n{verdict(summaries)}"}
+def _million(run: str, summaries: Sequence[Round]) -> dict[str, str]:
+    stages = markdown(STAGES_HEAD, stage_rows(summaries))
+    return {"million": f"{run}\n\n{stages}\n\n{verdict(summaries)}\n\n{totals(summaries)}"}
 
 
 def _scale(run: str, summaries: Sequence[Step]) -> dict[str, str]:
@@ -238,7 +238,7 @@ KINDS: Final = {
     "live": Kind(Pairs, _live, {}),
     "sharding": Kind(Cost, _sharding, {}),
     "paired": Kind(Pairs, _paired, {}),
-    "million": Kind(Layout, _million, {}),
+    "million": Kind(round_of, _million, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
     "history": Kind(dict, _history, {}),

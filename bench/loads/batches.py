@@ -132,7 +132,7 @@ class Load:
     async def _complete(self, session: aiohttp.ClientSession, url: str, batch: Any) -> str:
         """Send a batch and retry its pending transfers. Return what failed, or an empty string."""
         for _ in range(ATTEMPTS_MAX):
-            body = _stream(batch)
+            body = arrow_stream(batch)
             async with session.post(f"{url}/wallet/transfers", data=body) as response:
                 content = await response.read()
             self._bytes += len(body) + len(content)
@@ -148,7 +148,7 @@ class Load:
         return f"200 {len(batch)} transfers are pending after {ATTEMPTS_MAX} attempts"
 
 
-def _stream(batch: Any) -> bytes:
+def arrow_stream(batch: Any) -> bytes:
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema) as writer:
         writer.write_batch(batch)

@@ -1,109 +1,215 @@
-"""The serial limits of a wallet on one machine, and the layout that comes closest to a million."""
+"""The limit of each stage of one group, and what all groups add up to."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from math import ceil
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from statistics import median
+from typing import Any, Final, NamedTuple
 
-from bench.rig.costs import Cost
+import msgspec
+from msgspec import Struct
 
-STAGES: Final = ("proxy", "NATS", "writer", "reader", "snapshots", "copier")
-LAYOUTS_HEAD: Final = ("groups", "per second", "CPU µs", *STAGES, "*serial limit*")
-_GOAL: Final = 1_000_000
-
-
-@dataclass(frozen=True)
-class Layout:
-    """The measured rate of a number of groups, and what each transfer cost."""
-
-    groups: int
-    per_second: float
-    serial_us: dict[str, float]
-    """By stage. See `bench.million`."""
-    cpu_us: float
-    disk_bytes: float
-    http_bytes: float
-    nats_bytes: float
-
-    @property
-    def title(self) -> str:
-        return "one group" if self.groups == 1 else f"{self.groups} groups"
-
-    @property
-    def bottleneck(self) -> str:
-        return max(self.serial_us, key=self.serial_us.__getitem__)
-
-    @property
-    def limit(self) -> float:
-        """The transfers per second that would fill the slowest stage."""
-        return 1e6 / self.serial_us[self.bottleneck]
+STAGES_HEAD: Final = ("stage", "limit", "all rounds", "backlog, s", "at most", "cores")
+READERS: Final = 2
+"""In each group."""
+_REPLICAS: Final = 3
+_ROUTE_SHARE: Final = 1 / 9
+"""Of the clients' traffic. Two thirds have their other end on another of the three servers, and are
+spread over six directions.
+"""
+_GROWTH_S_MAX: Final = 0.5
+"""By how much a steady backlog may differ between two thirds of the schedule, or else by a quarter.
+"""
+_DAY_S: Final = 86_400
 
 
-def proxy_count(groups: int) -> int:
-    """Return the proxies of a layout, on a machine that has the cores for them."""
-    return max(groups, 2)
+class _Kind(NamedTuple):
+    title: str
+    role: str
+    """Whose counters in `Stage.usage` are the stage's own."""
+    per_group: int
+    """How many a group has. It is 0 for what other stages include."""
 
 
-def layout_of(
-    groups: int, cost: Cost, *, append_us: float, copy_us: float, snapshot_share: float
-) -> Layout:
-    """`snapshot_share` is the share of the load's events that the backup's snapshots reached."""
-
-    def with_all_snapshots(by_role: Mapping[str, float]) -> dict[str, float]:
-        return {**by_role, "snapshots": by_role.get("snapshots", 0) / snapshot_share}
-
-    busiest_us = with_all_snapshots(cost.busiest_us)
-    return Layout(
-        groups=groups,
-        per_second=cost.per_second,
-        serial_us={
-            "proxy": cost.cpu_us["proxy"] / proxy_count(groups),
-            "NATS": append_us,
-            "writer": busiest_us["writer"] + append_us,
-            "reader": busiest_us["reader"],
-            "snapshots": busiest_us["snapshots"],
-            "copier": copy_us,
-        },
-        cpu_us=sum(with_all_snapshots(cost.cpu_us).values()),
-        disk_bytes=sum(with_all_snapshots(cost.disk_bytes).values()),
-        http_bytes=cost.network_bytes["http"],
-        nats_bytes=sum(size for link, size in cost.network_bytes.items() if link != "http"),
-    )
+_KINDS: Final = {
+    "proxy": _Kind("proxy, with an API key", "proxy", 1),
+    "writer": _Kind("writer, with truncation", "writer", 1),
+    "standby": _Kind("standby", "writer", 1),
+    "reader": _Kind("reader", "reader", READERS),
+    "copier": _Kind("copier", "copier", 1),
+    "snapshots": _Kind("the backup's snapshots", "snapshots", 1),
+    "inventory": _Kind("the backup's inventory", "inventory", 1),
+    "journal": _Kind("NATS: a journal's three replicas", "nats", 0),
+    "route": _Kind("NATS: one route, for all groups", "nats", 0),
+}
 
 
-def layout_row(layout: Layout) -> tuple[str, ...]:
-    """Return the texts under LAYOUTS_HEAD."""
-    return (
-        str(layout.groups),
-        f"{layout.per_second:,.0f}",
-        f"{layout.cpu_us:.1f}",
-        *(f"{layout.serial_us[stage]:.2f}" for stage in STAGES),
-        _rate_text(layout.limit),
-    )
+class Plan(Struct, frozen=True):
+    """A whole wallet and its load. Each group has one partition and one proxy."""
+
+    groups: int = 32
+    rows: int = 100_000
+    """Transfers in a request."""
+    rate: int = 1_000_000
+    """Transfers a second."""
+    accounts: int = 4_000_000
 
 
-def verdict(layouts: Sequence[Layout]) -> str:
-    """Describe the smallest layout that passes a million, or else the fastest and what stops it."""
-    if sufficient := [each for each in layouts if each.limit > _GOAL]:
-        layout = min(sufficient, key=lambda each: each.groups)
-        finding = f"**Computed: with {layout.title}, every serial limit exceeds a million.**"
-    else:
-        layout = max(layouts, key=lambda each: each.limit)
-        finding = (
-            f"**Computed: no layout reaches a million.** With {layout.title}, the"
-            f" {layout.bottleneck} stage allows {_rate_text(layout.limit)} a second."
+class Backlog(Struct, frozen=True):
+    """The age of a stage's oldest unfinished work, while it gets its share on a schedule."""
+
+    middle_s: float
+    """The mean of the schedule's second third."""
+    last_s: float
+    """The mean of its last third."""
+    worst_s: float
+
+
+class Stage(Struct, frozen=True):
+    """One measurement of a stage."""
+
+    name: str
+    limit: float
+    """The wallet's transfers a second at which this stage is saturated."""
+    backlog: Backlog | None
+    """None for periodic work."""
+    usage: dict[str, float]
+    """Per second of the schedule, each role's "cpu_us", "disk_bytes", "nats_bytes" and
+    "nats_messages", as in "writer cpu_us". Some stages add figures of their own.
+    """
+
+    def own(self, counter: str) -> float:
+        return self.usage.get(f"{_KINDS[self.name].role} {counter}", 0)
+
+
+class Traffic(NamedTuple):
+    """Per second."""
+
+    message_count: float
+    byte_count: float
+
+
+class Round(Struct, frozen=True):
+    """One measurement of each stage."""
+
+    plan: Plan
+    stages: dict[str, Stage]
+
+    def services(self, counter: str) -> float:
+        """Return a counter's rate for all processes of all groups, without NATS."""
+        per_group = (
+            _KINDS[name].per_group * each.own(counter) for name, each in self.stages.items()
         )
-    # At a million a second, a microsecond per transfer is a core, and a byte is a MB/s.
-    millions = min(layout.limit, _GOAL) / 1e6
+        return self.plan.groups * sum(per_group)
+
+    def all_groups(self, stage: str, key: str) -> float:
+        return self.plan.groups * self.stages[stage].usage.get(key, 0)
+
+    def route_traffic(self) -> Traffic:
+        """Return what one direction of a route carries, if both NATS accounts share it.
+
+        Replication has a route of its own, with less traffic.
+        """
+        messages = self.services("nats_messages")
+        return Traffic(_ROUTE_SHARE * messages, _ROUTE_SHARE * self.services("nats_bytes"))
+
+    def nats_cores(self) -> float:
+        """Return an estimate for all three servers: replication, the writers' traffic and routes.
+
+        The writer's server also stored a replica and served the played peers. That work stands in
+        for the deliveries to the other stages.
+        """
+        groups_us = self.all_groups("journal", "nats cpu_us") + self.all_groups(
+            "writer", "nats cpu_us"
+        )
+        directions = _REPLICAS * (_REPLICAS - 1)
+        return (groups_us + directions * self.stages["route"].own("cpu_us")) / 1e6
+
+
+def round_of(**summary: Any) -> Round:
+    """Return the round that a result file holds."""
+    return msgspec.convert(summary, Round)
+
+
+def stage_rows(rounds: Sequence[Round]) -> Iterator[tuple[str, ...]]:
+    """Yield the texts under STAGES_HEAD: medians, with limits in millions a second."""
+    for name, kind in _KINDS.items():
+        stages = [each.stages[name] for each in rounds if name in each.stages]
+        if not stages:
+            continue
+        limits = [stage.limit for stage in stages]
+        backlog = _median_backlog(stages)
+        yield (
+            kind.title,
+            _millions(median(limits)),
+            f"{_millions(min(limits))} to {_millions(max(limits))}",
+            f"{backlog.middle_s:.1f}, then {backlog.last_s:.1f}" if backlog else "",
+            f"{backlog.worst_s:.1f}" if backlog else "",
+            f"{median(stage.own('cpu_us') for stage in stages) / 1e6:.2f}",
+        )
+
+
+def verdict(rounds: Sequence[Round]) -> str:
+    """Say whether every stage carried its share in the median, or else name those that didn't."""
+    plan = rounds[0].plan
+    limits = {}
+    failures = []
+    for name in rounds[0].stages:
+        stages = [each.stages[name] for each in rounds]
+        limits[name] = median(stage.limit for stage in stages)
+        if limits[name] < plan.rate:
+            failures.append(f"the {name} stage stops at {_millions(limits[name])} million")
+        elif _grows(_median_backlog(stages)):
+            failures.append(f"the backlog of the {name} stage grows")
+    load = f"{plan.rate:,} transfers a second, in requests of {plan.rows:,}"
+    if failures:
+        return f"**{plan.groups} groups don't carry {load}:** {', and '.join(failures)}."
+    slowest = min(limits, key=limits.__getitem__)
     return (
-        f"{finding} That rate takes {ceil(layout.cpu_us * millions)} busy cores,"
-        f" {layout.disk_bytes * millions:,.0f} MB/s of disk writes,"
-        f" {layout.http_bytes * millions:,.0f} MB/s of HTTP and"
-        f" {layout.nats_bytes * millions:,.0f} MB/s of NATS traffic. To try it on a large machine,"
-        f" run `BENCH_TRANSFERS=20000000 python -m bench.million {layout.groups}`."
+        f"**With {plan.groups} groups, each stage carried its share of {load}.** The lowest limit"
+        f" is that of the {slowest}, at {_millions(limits[slowest])} million."
     )
 
 
-def _rate_text(per_second: float) -> str:
+def totals(rounds: Sequence[Round]) -> str:
+    """Describe what all groups and NATS use together."""
+
+    def typical(figure: Callable[[Round], float]) -> float:
+        return median(map(figure, rounds))
+
+    journal = typical(lambda each: each.all_groups("writer", "journal bytes"))
+    cores = typical(lambda each: each.services("cpu_us")) / 1e6
+    http = typical(lambda each: each.all_groups("proxy", "http bytes"))
+    bucket = typical(lambda each: each.all_groups("copier", "backup bytes"))
+    disks = typical(lambda each: each.services("disk_bytes")) - bucket
+    nats_cores = typical(Round.nats_cores) / _REPLICAS
+    nats_disk = typical(lambda each: each.all_groups("journal", "nats disk_bytes")) / _REPLICAS
+    clients = typical(lambda each: each.services("nats_bytes"))
+    routed = 2 / 3 * clients + (_REPLICAS - 1) * journal
+    nats_network = (clients + 2 * routed) / _REPLICAS  # a routed byte passes two servers
+    return (
+        f"**Computed for all groups:** the services keep {cores:.0f} cores busy, receive"
+        f" {_megabytes(http)} of HTTP, and write {_megabytes(disks)} to their disks and"
+        f" {_megabytes(bucket)} to the bucket. Each of three NATS servers keeps {nats_cores:.0f}"
+        f" cores busy, writes {_megabytes(nats_disk)}, and sends and receives"
+        f" {_megabytes(nats_network)} in total. A whole day would add"
+        f" {journal * _DAY_S / 1e12:.0f} TB of journal."
+    )
+
+
+def _median_backlog(stages: Sequence[Stage]) -> Backlog | None:
+    backlogs = [msgspec.structs.astuple(stage.backlog) for stage in stages if stage.backlog]
+    return Backlog(*map(median, zip(*backlogs, strict=True))) if backlogs else None
+
+
+def _grows(backlog: Backlog | None) -> bool:
+    if backlog is None:
+        return False
+    return backlog.last_s - backlog.middle_s > max(_GROWTH_S_MAX, backlog.middle_s / 4)
+
+
+def _millions(per_second: float) -> str:
     """Round down, so that a near miss never reads as a million."""
-    return f"{per_second // 10_000 * 10_000:,.0f}"
+    return f"{per_second // 10_000 / 100:.2f}"
+
+
+def _megabytes(per_second: float) -> str:
+    return f"{round(per_second / 1e6, -1):,.0f} MB/s"

@@ -59,7 +59,7 @@ _ON_A_THIRD_HOST: Final = tuple(
 )
 
 
-class _Server(NamedTuple):
+class Server(NamedTuple):
     """The address and ports of a nats-server."""
 
     address: str
@@ -84,7 +84,7 @@ def cluster(
     shared = _configure(program, folder / "secrets", partitions)
     services = _SERVICES if hosts == _LOOPBACK else (*_SERVICES, *_ON_A_THIRD_HOST)
     nats_server = find_nats_server(os.environ.get("EWALLET_NATS_SERVER"))
-    servers = [_Server(host.address, *free_loopback_ports(3)) for host in hosts]
+    servers = [Server(host.address, *free_loopback_ports(3)) for host in hosts]
     http_port = free_port()
     (folder / "backup").mkdir()
     pids = []
@@ -101,10 +101,10 @@ def cluster(
         for number, (host, server) in enumerate(zip(hosts, servers, strict=True), 1):
             name = f"nats-{number}"
             path = folder / f"{name}.conf"
-            path.write_text(json.dumps(_for_server(shared, folder / name, server, servers)))
+            path.write_text(json.dumps(for_server(shared, folder / name, server, servers)))
             argv: list[str | Path] = [*host.prefix, nats_server, "--config", path]
             start(name, argv, "Server is ready", GOMEMLIMIT="1280MiB")
-        _await_leader(servers)
+        await_leader(servers)
         for service in services:
             settings = _settings(service, folder, servers, http_port, partitions)
             argv = [*hosts[service.host].prefix, program, *service.command.split()]
@@ -133,8 +133,8 @@ def _configure(program: Path, secrets: Path, partitions: int) -> dict[str, Any]:
     return dict(json.loads((secrets / "nats" / "nats-server.conf").read_text()))
 
 
-def _for_server(
-    shared: Mapping[str, Any], store: Path, server: _Server, servers: Sequence[_Server]
+def for_server(
+    shared: Mapping[str, Any], store: Path, server: Server, servers: Sequence[Server]
 ) -> dict[str, Any]:
     """Return what `cluster-config` wrote, with a name, a store and ports for one server."""
     user = shared["cluster"]["authorization"]
@@ -152,7 +152,7 @@ def _for_server(
 
 
 def _settings(
-    service: _Service, folder: Path, servers: Sequence[_Server], http_port: int, partitions: int
+    service: _Service, folder: Path, servers: Sequence[Server], http_port: int, partitions: int
 ) -> dict[str, str]:
     """Return the environment of a service."""
     secrets = folder / "secrets" / service.role
@@ -182,7 +182,7 @@ def _settings(
     }
 
 
-def _await_leader(servers: Sequence[_Server]) -> None:
+def await_leader(servers: Sequence[Server]) -> None:
     """Wait until NATS can place a stream on all servers. Raise BenchError."""
     deadline = time.monotonic() + _ELECTION_SECONDS_MAX
     while not any(map(_leads_all, servers)):
@@ -191,7 +191,7 @@ def _await_leader(servers: Sequence[_Server]) -> None:
         time.sleep(READY_POLL_SECONDS)
 
 
-def _leads_all(server: _Server) -> bool:
+def _leads_all(server: Server) -> bool:
     """Return whether a server leads the meta group, and all other servers have caught up."""
     others = fetch(f"{server.monitor_url}/jsz").get("meta_cluster", {}).get("replicas", [])
     current = [other for other in others if other["current"] and not other.get("offline")]

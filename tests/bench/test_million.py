@@ -1,37 +1,75 @@
-"""The arithmetic of the serial limits, and of the comparison of two releases."""
+"""The arithmetic of a group's limits, the played peers, and the comparison of two releases."""
 
+from pathlib import Path
+
+import pytest
+
+from bench.million.check import count_played, count_real
+from bench.million.load import Load
+from bench.million.pace import Sample, backlog_of, top_rate
+from bench.million.stages import measure_round
 from bench.paired import alternate
 from bench.reports.estimates import Pairs, pairs_row
-from bench.reports.million import Layout, layout_of, layout_row, verdict
-from bench.rig.costs import Cost
+from bench.reports.million import Backlog, Plan, Round, Stage, stage_rows, totals, verdict
+from tests.support.platforms import needs_linux
+
+STEADY = Backlog(0.2, 0.2, 0.5)
+SMALL = Plan(groups=3, rows=1_000, rate=10_000, accounts=3_000)
 
 
-def layout(groups: int, *, writer: float, copier: float) -> Layout:
-    return Layout(groups, 1, {"writer": writer, "copier": copier}, 20, 800, 100, 600)
+def rounds(*writer_limits: float, backlog: Backlog = STEADY) -> list[Round]:
+    reader = Stage("reader", 3e6, backlog, {})
+    return [
+        Round(Plan(), {"writer": Stage("writer", limit, STEADY, {}), "reader": reader})
+        for limit in writer_limits
+    ]
 
 
-def test_a_writer_waits_for_its_appends_and_unfinished_snapshots_count() -> None:
-    cpu_us = {"proxy": 2.0, "writer": 4.0, "reader": 3.0, "snapshots": 3.0}
-    busiest_us = {"proxy": 2.0, "writer": 1.5, "reader": 0.8, "snapshots": 0.9}
-    network = {"http": 9.0, "proxy sent": 2.0, "reader received": 3.0}
-    cost = Cost("", 500, cpu_us, busiest_us, network, {"snapshots": 30, "reader": 5})
-    found = layout_of(4, cost, append_us=0.5, copy_us=0.7, snapshot_share=0.75)
-    assert " ".join(layout_row(found)) == "4 500 13.0 0.50 0.50 2.00 0.80 1.20 0.70 500,000"
-    assert (found.disk_bytes, found.http_bytes, found.nats_bytes) == (45, 9, 5)
+def test_the_million_is_claimed_only_if_every_stage_reaches_it_in_the_median() -> None:
+    assert verdict(rounds(0.9e6, 1.1e6, 1.3e6)).endswith("that of the writer, at 1.10 million.")
+    assert verdict(rounds(0.9e6, 999_999, 1.3e6)).endswith("writer stage stops at 0.99 million.")
 
 
-def test_the_smallest_layout_above_a_million_is_published_with_its_command() -> None:
-    text = verdict([layout(groups, writer=7 / groups, copier=0.5) for groups in (4, 8, 16)])
-    assert text.startswith("**Computed: with 8 groups, every serial limit exceeds a million.**")
-    assert "20 busy cores, 800 MB/s of disk writes, 100 MB/s of HTTP and 600 MB/s" in text
-    assert text.endswith("python -m bench.million 8`.")
+def test_a_growing_backlog_rules_the_million_out() -> None:
+    text = verdict(rounds(2e6, backlog=Backlog(1.0, 1.6, 2.0)))
+    assert text.startswith("**32 groups don't carry 1,000,000 transfers a second")
+    assert text.endswith("the backlog of the reader stage grows.")
 
 
-def test_without_such_a_layout_the_stage_in_the_way_is_named() -> None:
-    text = verdict([layout(4, writer=3, copier=1), layout(8, writer=0.9, copier=2)])
-    assert "With 8 groups, the copier stage allows 500,000 a second" in text
-    assert "10 busy cores, 400 MB/s of disk writes" in text
-    assert "allows 990,000" in verdict([layout(8, writer=0.9, copier=1.001)])
+def test_a_stage_at_half_the_scheduled_rate_falls_behind_and_gets_no_higher_limit() -> None:
+    samples = [Sample(at_s, finished=5 * at_s) for at_s in range(121)]
+    assert backlog_of(samples, 0.1, 300) == Backlog(7.25, 12.25, 14.5)
+    assert top_rate(samples, 30, 300) <= 5
+
+
+def test_a_route_carries_a_ninth_of_the_traffic_of_all_groups() -> None:
+    writer = Stage("writer", 1, STEADY, {"writer nats_bytes": 500, "bench nats_bytes": 7})
+    reader = Stage("reader", 1, STEADY, {"reader nats_bytes": 200})
+    measured = Round(Plan(groups=2), {"writer": writer, "reader": reader})
+    assert measured.route_traffic().byte_count == pytest.approx(2 * (500 + 2 * 200) / 9)
+
+
+@needs_linux("/proc and CPU affinity")
+@pytest.mark.server
+@pytest.mark.slow
+@pytest.mark.nightly
+async def test_every_stage_of_a_small_group_finishes_its_share(tmp_path: Path) -> None:
+    measured = [await measure_round(Load(SMALL, 20), tmp_path)]
+    assert len(list(stage_rows(measured))) == 9
+    assert "TB of journal" in totals(measured)
+
+
+@needs_linux("/proc and CPU affinity")
+@pytest.mark.server
+@pytest.mark.slow
+@pytest.mark.nightly
+async def test_played_peers_send_a_writer_no_more_than_real_ones(tmp_path: Path) -> None:
+    """Real ones resend on a busy machine, so only `bench.million.check` bounds the difference."""
+    load = Load(SMALL, 2)
+    real = await count_real(load, tmp_path, request_s=0)
+    played = await count_played(load, tmp_path, request_s=0)
+    assert played["queued messages"] == 2 * (1 + 2 + 2)  # a batch, credits, acknowledgements
+    assert played["queued bytes"] < 1.01 * real["queued bytes"]
 
 
 def test_two_releases_are_compared_within_each_round_after_a_warm_up() -> None:

@@ -44,7 +44,7 @@ from writer.core.occupancy import Occupancy
 from writer.core.resends import count_tick
 from writer.core.rules import Awaits, AwaitsCapacity, AwaitsOutcome, Blocked, Outgoing, caller_name
 
-_COLUMNS_MIN: Final = 16
+RANGE_CREDITS_MIN: Final = 16
 """Smaller ranges are sent as single credits, which share a journal frame with other messages."""
 _ROW_BYTES: Final = 128
 """What a single transfer counts towards OUTBOX_BYTES_MAX, besides its memo."""
@@ -489,7 +489,7 @@ class Outboxes:
         if isinstance(entry, TransferSent):
             credit = Credit(*content_of(entry), sender, entry.offset, entry.memo)
             return [Outgoing(receiver, credit)]
-        if entry.transfers.count >= _COLUMNS_MIN:
+        if entry.transfers.count >= RANGE_CREDITS_MIN:
             # The receiver applies all of such a range or none, so it never lacks only a part.
             return [Outgoing(receiver, CreditRange(sender, entry.first_offset, entry.transfers))]
         offsets = [*range(max(first_offset, entry.first_offset), entry.end_offset)]

@@ -1,0 +1,10 @@
+"""Measures one group of a large wallet under its full share of the load (weak scaling).
+
+- `load`: the wallet's requests, and the share of each that reaches the group
+- `group`: the group's real processes, on real NATS servers
+- `peers`: the other groups and the proxies, which the benchmark plays
+- `pace`: sends a stage its share on a schedule, and then as much as it takes
+- `stages`: measures those of `writer`, `followers`, `backup`, `proxy` and `route` in turn
+- `check`: compares the played peers with real ones
+- `whole`: a whole wallet, for a machine that has the cores
+"""
