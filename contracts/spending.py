@@ -77,6 +77,14 @@ class Window(Struct, frozen=True, array_like=True, gc=False):
     """0 until the first debit."""
     spent_minor: int = 0
 
+    @property
+    def has_date(self) -> bool:
+        """Whether a debit has opened the window.
+
+        `ends_ms` alone doesn't tell: in a test wallet, the window of 31 December 1969 can end at 0.
+        """
+        return self.ends_ms != 0 or self.spent_minor != 0
+
     def spent_at(self, at_ms: int) -> int:
         """Return what is spent in the window of a time that is no earlier than the last event."""
         return self.spent_minor if at_ms < self.ends_ms else 0
@@ -86,7 +94,7 @@ class Window(Struct, frozen=True, array_like=True, gc=False):
 
         A window that has ended moves too, because its date may not be over further west.
         """
-        if self.ends_ms == 0:
+        if not self.has_date:
             return replace(self, limit=limit)
         eastward_minutes = limit.utc_offset_minutes - self.limit.utc_offset_minutes
         return replace(self, limit=limit, ends_ms=self.ends_ms - eastward_minutes * _MINUTE_MS)

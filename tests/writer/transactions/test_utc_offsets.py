@@ -137,6 +137,18 @@ def test_a_date_has_one_allowance(story: str, per: Period) -> None:  # noqa: C90
     trip.verify()
 
 
+@pytest.mark.parametrize("per", Period)
+def test_a_window_that_ends_at_the_unix_epoch_is_kept(per: Period) -> None:
+    """A test wallet's clock may start in 1970, while it is still 1969 in the west."""
+    trip = Trip(per, "1970-01-01T01:00Z")
+    trip.move("-08:00")
+    assert trip.pay(6) == 6
+    trip.move("+00:00")
+    trip.move("-08:00")
+    assert trip.pay() == 4
+    trip.verify()
+
+
 OFFSETS = st.sampled_from(["-12:00", "-08:00", "+00:00", "+05:45", "+14:00"])
 STOPS = st.tuples(st.integers(0, 13), OFFSETS, st.sampled_from([0, 4, 99]))
 
