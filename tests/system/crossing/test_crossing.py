@@ -18,7 +18,7 @@ A new way to pay goes into `WAYS`, and then every table demands a row for it.
 """
 
 from collections.abc import Callable, Iterator
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
 
@@ -187,6 +187,42 @@ def test_after_a_won_dispute_5_can_still_be_refunded(sale: Sale, expected: Cells
     sale.win_dispute()
     sale.refund("5.00")
     assert sale.balances() == expected
+
+
+# Spending limits
+
+
+@table("""
+    way        | spent at 08:00 | at 10:00 | 15.00 more              | after midnight
+    transfer   |          19.99 |    19.99 | spending_limit_exceeded | completed
+    batch line |          19.99 |    19.99 | spending_limit_exceeded | completed
+    with a fee |          19.99 |    19.99 | spending_limit_exceeded | completed
+    capture    |          20.99 |    20.99 | spending_limit_exceeded | completed
+    draw       |          11.99 |    11.99 | completed               | completed
+    up_to      |          25.00 |    25.00 | spending_limit_exceeded | completed
+    forced     |          19.99 |    19.99 | spending_limit_exceeded | completed
+""")
+def test_a_limit_of_30_a_day_in_seoul_outlasts_midnight_utc(unpaid: Sale, expected: Cells) -> None:
+    """Midnight UTC is 09:00 in Seoul. Credit doesn't count against the limit of Ann's cash."""
+    wallet = unpaid.wallet
+    wallet.office.change_account(
+        unpaid.cash, spending_limit={"amount": "30.00", "per": "day", "utc_offset": "+09:00"}
+    )
+    pay_15 = partial(wallet.ann.transfer, unpaid.cash, unpaid.seller, "15.00", "USD")
+    now = wallet.now()
+    eight_in_seoul = now.replace(hour=23, minute=0) + timedelta(days=1)
+
+    wallet.pass_time(eight_in_seoul - now)
+    unpaid.pay()
+    seen = {"spent at 08:00": wallet.ann.account(unpaid.cash)["spent"]}
+
+    wallet.pass_time(timedelta(hours=2))
+    seen["at 10:00"] = wallet.ann.account(unpaid.cash)["spent"]
+    seen["15.00 more"] = outcome(lambda: pay_15("brunch"))
+
+    wallet.pass_time(timedelta(hours=14))
+    seen["after midnight"] = outcome(lambda: pay_15("taxi"))
+    assert seen == expected
 
 
 # Declines, live balances and the feed
