@@ -119,6 +119,9 @@ class Server:
         account_id = self.customers.in_session(request.cookies.get(COOKIE, ""))
         if account_id is None:
             raise web.HTTPUnauthorized(text="Sign in first.")
+        # Tabs share the cookie, so an old tab's retry could spend the next customer's money.
+        if request.headers.get("Expected-Account", account_id) != account_id:
+            raise web.HTTPUnauthorized(text="Someone else has signed in. Reload the page.")
         return account_id
 
     async def page(self, _request: web.Request) -> web.FileResponse:

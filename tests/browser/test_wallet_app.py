@@ -139,6 +139,23 @@ def test_a_double_tap_and_a_reload_after_a_lost_response_pay_once(
     assert mina.page.evaluate("localStorage.length") == 0
 
 
+def test_a_page_never_pays_for_whoever_signs_in_next(mina: Customer, joon: Customer) -> None:
+    mina.send(joon, "50")
+    mina.expect_notice("Done")
+    delayed: list[Route] = []
+    mina.page.route("**/api/withdrawal", lambda route: delayed.append(route), times=1)  # noqa: PLW0108
+    mina.withdraw("30")
+    until(mina.page.title, lambda _: delayed)  # Playwright runs handlers only during a call
+    mina.post("sign-in", name=joon.name, password=PASSWORD)  # her page isn't told
+    delayed[0].abort()
+    expect(mina.page.locator("#greeting")).to_contain_text(joon.name)
+    assert joon.get("home")["account"]["balance"] == "50.00"
+
+    mina.tap("Sign out")
+    mina.enter("Sign in")
+    mina.expect_balance("$20.00")
+
+
 def test_a_killed_app_finishes_each_payment_once_without_its_customer(
     app: App, mina: Customer, joon: Customer
 ) -> None:

@@ -6,11 +6,16 @@ const PING_MS = 5000;
 
 const pause = () => new Promise((resolve) => setTimeout(resolve, RETRY_MS * (0.5 + Math.random())));
 
-/** Call the app: GET without a body, POST with one. An error has a `status` if a response came. */
-export async function call(route, body) {
+/**
+ * Call the app: GET without a body, POST with one. An error has a `status` if a response came.
+ * With an `accountId`, the app rejects the call if someone else has signed in meanwhile.
+ */
+export async function call(route, { body, accountId }) {
+  const headers = { "Content-Type": "application/json" };
+  if (accountId) headers["Expected-Account"] = accountId;
   const response = await fetch(`/api/${route}`, {
     method: body ? "POST" : "GET",
-    headers: { "Content-Type": "application/json" },
+    headers,
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(TIMEOUT_MS),
   });
@@ -26,7 +31,7 @@ export async function deliver(accountId, route, body) {
   let payment;
   while (!payment) {
     try {
-      payment = await call(route, body);
+      payment = await call(route, { body, accountId });
     } catch (error) {
       if (error.status === 422) payment = { state: "failed", message: error.message };
       else await pause(); // it may have been paid, so only the same request is safe
@@ -47,7 +52,7 @@ export function undelivered(accountId) {
 export async function watch(accountId, onBalance, onOffline) {
   while (true) {
     try {
-      const { url, token } = await call("token");
+      const { url, token } = await call("token", { accountId });
       const socket = new WebSocket(url, ["ewallet", `bearer.${token}`]);
       socket.onopen = () => socket.send(JSON.stringify({ op: "subscribe", accounts: [accountId] }));
       await listen(socket, onBalance);

@@ -22,13 +22,13 @@ let accountId;
 
 // --- signing in and out ---
 
-// Tabs share the cookie, so none may carry on as the previous customer.
+// Tabs share the cookie, so none may keep showing the previous customer.
 const tabs = new BroadcastChannel("session");
 tabs.onmessage = () => location.reload();
 
 async function changeSession(route, body, errorLine) {
   try {
-    await call(route, body);
+    await call(route, { body });
     tabs.postMessage("changed");
     location.reload();
   } catch (error) {
@@ -65,7 +65,7 @@ let nextRefresh;
 async function refresh() {
   clearTimeout(nextRefresh);
   const number = ++refreshes;
-  const home = await call("home").catch((error) => ({ error }));
+  const home = await call("home", { accountId }).catch((error) => ({ error }));
   const isOutdated = number !== refreshes;
   if (isOutdated || home.error?.status === 401) return;
   if (home.error || home.history.some((line) => line.state === "pending")) {
