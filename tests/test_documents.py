@@ -48,7 +48,7 @@ def test_the_tutorials_code_is_quoted_from_the_example_app() -> None:
     assert len(quotes) == len(CODE_BLOCK.findall(text)) - text.count("```sh\n") > 0
     for link, quote in quotes:
         source = (page.parent / link).read_text()
-        assert any("\n" + indent(quote, " " * width) in source for width in (0, 4, 8)), quote
+        assert any("\n" + indent(quote, " " * width) in source for width in (0, 4, 8, 16)), quote
 
 
 def test_documents_name_files_that_exist() -> None:

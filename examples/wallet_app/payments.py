@@ -13,9 +13,9 @@ import asyncio
 import logging
 import sqlite3
 from dataclasses import asdict, dataclass
+from decimal import Decimal
 from sqlite3 import Row
 from typing import Literal
-from uuid import uuid4
 
 from ewallet_client import AsyncWalletClient, ConflictError, RejectedError, WalletError
 from ewallet_client.types import RefundOf
@@ -68,29 +68,19 @@ class Payments:
         await self.wallet.open_account(CLEARING, CURRENCY)
         await self.wallet.open_account(BANK, CURRENCY)
 
-    async def pay(self, customer: str, request_id: str, order: Order) -> Row:
-        """Make a payment, or find the one that this request has made. It may still be pending."""
-        payment = self.record(customer, request_id, order)
-        if payment["state"] == "pending":
-            await self.settle(payment)
-        return self.of_request(customer, request_id)
-
-    def record(self, customer: str, request_id: str, order: Order) -> Row:
-        """Store an order under a new payment id, unless its request is a repeat."""
-        fields = asdict(order)
+    def record(self, payment_id: str, customer: str, request_hash: bytes, order: Order) -> None:
+        """Store an order as a pending payment."""
+        if Decimal(order.amount) == 0:
+            raise InvalidRequestError("Enter an amount above zero.")
         self.db.execute(
             """
             INSERT INTO payments
-            (id, customer, request_id, kind, payer, payee, amount, note, refund_of, pretend) VALUES
-            (:id, :customer, :request, :kind, :payer, :payee, :amount, :note, :refund_of, :pretend)
-            ON CONFLICT (customer, request_id) DO NOTHING
+            (id, customer, request_hash, kind, payer, payee, amount, note, refund_of, pretend)
+            VALUES
+            (:id, :customer, :hash, :kind, :payer, :payee, :amount, :note, :refund_of, :pretend)
             """,
-            {"id": str(uuid4()), "customer": customer, "request": request_id, **fields},
+            {"id": payment_id, "customer": customer, "hash": request_hash, **asdict(order)},
         )
-        payment = self.of_request(customer, request_id)
-        if any(payment[name] != value for name, value in fields.items()):
-            raise InvalidRequestError("This request was for another payment. Check your activity.")
-        return payment
 
     async def settle(self, payment: Row) -> None:
         """Run a payment's steps, and store its outcome if that is known."""
@@ -178,10 +168,10 @@ class Payments:
         update = "UPDATE payments SET state = ?, reason = ? WHERE id = ? AND state = 'pending'"
         self.db.execute(update, [state, reason, payment["id"]])
 
-    def of_request(self, customer: str, request_id: str) -> Row:
-        """Return the payment that a request has recorded."""
-        query = "SELECT * FROM payments WHERE customer = ? AND request_id = ?"
-        payment: Row = self.db.execute(query, [customer, request_id]).fetchone()
+    def get(self, payment_id: str) -> Row:
+        """Return a payment that is recorded."""
+        query = "SELECT * FROM payments WHERE id = ?"
+        payment: Row = self.db.execute(query, [payment_id]).fetchone()
         return payment
 
     def visible_to(self, customer: str, payment_id: str) -> Row | None:

@@ -14,20 +14,20 @@ CREATE TABLE IF NOT EXISTS sessions (
 );
 
 CREATE TABLE IF NOT EXISTS payments (
-    id         TEXT PRIMARY KEY, -- its id in the wallet, and at the card processor or the bank
-    customer   TEXT NOT NULL,    -- the account of the customer who asked for it
-    request_id TEXT NOT NULL,    -- chosen by her page, and the same in every repeat
-    kind       TEXT NOT NULL,    -- top-up, send, refund or withdrawal
-    payer      TEXT NOT NULL,
-    payee      TEXT NOT NULL,
-    amount     TEXT NOT NULL,
-    note       TEXT NOT NULL,
-    refund_of  TEXT,
-    pretend    TEXT,             -- a real app names the card or the bank account here
-    state      TEXT NOT NULL DEFAULT 'pending', -- then completed, failed or review
-    reason     TEXT,
-    created_at TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ')),
-    UNIQUE (customer, request_id)
+    id           TEXT PRIMARY KEY, -- its id in the wallet, and at the card processor or the bank
+    customer     TEXT NOT NULL,    -- the account of the customer who asked for it
+    request_hash BLOB NOT NULL,    -- the same in every repeat of her request
+    kind         TEXT NOT NULL,    -- top-up, send, refund or withdrawal
+    payer        TEXT NOT NULL,
+    payee        TEXT NOT NULL,
+    amount       TEXT NOT NULL,
+    note         TEXT NOT NULL,
+    refund_of    TEXT,
+    pretend      TEXT,             -- a real app names the card or the bank account here
+    state        TEXT NOT NULL DEFAULT 'pending', -- then completed, failed or review
+    reason       TEXT,
+    created_at   TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ'))
 );
 
+CREATE INDEX IF NOT EXISTS payments_by_customer ON payments (customer, created_at);
 CREATE INDEX IF NOT EXISTS pending_payments ON payments (state) WHERE state = 'pending';

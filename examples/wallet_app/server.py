@@ -1,11 +1,11 @@
 """The HTTP routes. They decide who may ask for what; the wallet decides whether she can pay."""
 
+import hashlib
 import logging
 from dataclasses import dataclass
-from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, TypeVar
-from uuid import UUID
+from uuid import UUID, uuid5
 
 import msgspec
 from aiohttp import web
@@ -43,8 +43,16 @@ class SignUpForm(Credentials):
     utc_offset: Annotated[str, Meta(pattern=r"\A[+-][0-9]{2}:[0-9]{2}\Z")]
 
 
-class ProviderForm(Struct):
-    """A top-up or a withdrawal."""
+class TopUpForm(Struct):
+    """A top-up from a card."""
+
+    request_id: UUID
+    amount: Amount
+    pretend: Behaviour
+
+
+class WithdrawalForm(Struct):
+    """A withdrawal to a bank account."""
 
     request_id: UUID
     amount: Amount
@@ -67,6 +75,15 @@ class RefundForm(Struct):
     payment_id: str
 
 
+PaymentForm = TopUpForm | WithdrawalForm | SendForm | RefundForm
+PAYMENT_FORMS: dict[str, type[PaymentForm]] = {
+    "/api/top-up": TopUpForm,
+    "/api/withdrawal": WithdrawalForm,
+    "/api/send": SendForm,
+    "/api/refund": RefundForm,
+}
+
+
 @dataclass
 class Server:
     """Serves the page at `origins`, such as https://app.example, and its API."""
@@ -87,10 +104,8 @@ class Server:
         app.router.add_post("/api/sign-up", self.sign_up)
         app.router.add_post("/api/sign-in", self.sign_in)
         app.router.add_post("/api/sign-out", self.sign_out)
-        app.router.add_post("/api/top-up", self.top_up)
-        app.router.add_post("/api/send", self.send)
-        app.router.add_post("/api/refund", self.refund)
-        app.router.add_post("/api/withdrawal", self.withdraw)
+        for path in PAYMENT_FORMS:
+            app.router.add_post(path, self.pay)
         return app
 
     @web.middleware
@@ -169,45 +184,39 @@ class Server:
         token = self.tokens.sign(self.signed_in(request))
         return web.json_response({"url": self.subscribe_url, "token": token})
 
-    async def top_up(self, request: web.Request) -> web.Response:
-        """Add money from a card."""
+    async def pay(self, request: web.Request) -> web.Response:
+        """Respond with a payment. `200` means that it is recorded: its `state` says the rest."""
         me = self.signed_in(request)
-        form = await read(request, ProviderForm)
-        order = Order("top-up", CARDS, me, form.amount, pretend=form.pretend)
-        return await self.pay(me, form.request_id, order)
+        form: PaymentForm = await read(request, PAYMENT_FORMS[request.path])
+        payment_id = str(uuid5(form.request_id, me))
+        request_hash = hashlib.sha256(request.path.encode() + await request.read()).digest()
+        # A repeat skips the checks in `order`: if one failed now, she would pay again.
+        if self.payments.visible_to(me, payment_id) is None:
+            self.payments.record(payment_id, me, request_hash, self.order(me, form))
+        payment = self.payments.get(payment_id)
+        if payment["request_hash"] != request_hash:
+            raise InvalidRequestError("This request was for another payment. Check your activity.")
+        if payment["state"] == "pending":
+            await self.payments.settle(payment)
+        return web.json_response(describe(self.payments.get(payment_id)))
 
-    async def send(self, request: web.Request) -> web.Response:
-        """Pay a friend."""
-        me = self.signed_in(request)
-        form = await read(request, SendForm)
-        friend = self.customers.named(form.to.strip())
-        if friend is None:
-            raise InvalidRequestError("Nobody has that name. Ask your friend to sign up first.")
-        order = Order("send", me, friend["account_id"], form.amount, note=form.note)
-        return await self.pay(me, form.request_id, order)
-
-    async def refund(self, request: web.Request) -> web.Response:
-        """Return a friend's payment."""
-        me = self.signed_in(request)
-        form = await read(request, RefundForm)
-        original = self.payments.visible_to(me, form.payment_id)
-        if original is None or original["kind"] != "send" or original["payee"] != me:
-            raise InvalidRequestError("You can refund only what a friend has sent you.")
-        order = Order("refund", me, original["payer"], original["amount"], refund_of=original["id"])
-        return await self.pay(me, form.request_id, order)
-
-    async def withdraw(self, request: web.Request) -> web.Response:
-        """Pay out to a bank account."""
-        me = self.signed_in(request)
-        form = await read(request, ProviderForm)
-        order = Order("withdrawal", me, CLEARING, form.amount, pretend=form.pretend)
-        return await self.pay(me, form.request_id, order)
-
-    async def pay(self, me: str, request_id: UUID, order: Order) -> web.Response:
-        """Respond with the payment. `200` means that it is recorded: its `state` says the rest."""
-        if Decimal(order.amount) == 0:
-            raise InvalidRequestError("Enter an amount above zero.")
-        return web.json_response(describe(await self.payments.pay(me, str(request_id), order)))
+    def order(self, me: str, form: PaymentForm) -> Order:
+        """Decide who pays whom."""
+        match form:
+            case TopUpForm():
+                return Order("top-up", CARDS, me, form.amount, pretend=form.pretend)
+            case WithdrawalForm():
+                return Order("withdrawal", me, CLEARING, form.amount, pretend=form.pretend)
+            case SendForm():
+                friend = self.customers.named(form.to.strip())
+                if friend is None:
+                    raise InvalidRequestError("Nobody has that name. Ask your friend to sign up.")
+                return Order("send", me, friend["account_id"], form.amount, note=form.note)
+            case RefundForm():
+                sent = self.payments.visible_to(me, form.payment_id)
+                if sent is None or sent["kind"] != "send" or sent["payee"] != me:
+                    raise InvalidRequestError("You can refund only what a friend has sent you.")
+                return Order("refund", me, sent["payer"], sent["amount"], refund_of=sent["id"])
 
 
 async def read(request: web.Request, form: type[Form]) -> Form:

@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager
 from decimal import Decimal
 from pathlib import Path
 from typing import Final
-from uuid import uuid4
+from uuid import uuid4, uuid5
 
 import pytest
 from playwright.sync_api import Browser, Route, WebSocketRoute, expect
@@ -156,6 +156,25 @@ def test_a_page_never_pays_for_whoever_signs_in_next(mina: Customer, joon: Custo
     mina.expect_balance("$20.00")
 
 
+@pytest.mark.parametrize(
+    "change",
+    [
+        "UPDATE customers SET name = 'Renamed' WHERE account_id = ?",
+        "UPDATE payments SET note = '' WHERE payee = ?",
+        "DELETE FROM payments WHERE payee = ?",
+    ],
+    ids=["friend renamed", "note erased", "older backup restored"],
+)
+def test_a_repeat_gets_the_first_outcome_after_the_database_has_changed(
+    app: App, mina: Customer, joon: Customer, change: str
+) -> None:
+    fields = {"request_id": str(uuid4()), "amount": "5", "to": joon.name, "note": "lunch"}
+    mina.post("send", **fields)
+    app.sql("app", change, joon.account_id)
+    assert "completed" in mina.post("send", **fields).text()
+    assert joon.get("home")["account"]["balance"] == "5.00"
+
+
 def test_a_killed_app_finishes_each_payment_once_without_its_customer(
     app: App, mina: Customer, joon: Customer
 ) -> None:
@@ -259,13 +278,14 @@ def test_a_withdrawal_waits_in_the_clearing_account_while_the_bank_is_silent(
 def test_a_conflict_goes_to_a_person_and_the_bank_is_not_asked(
     app: App, mina: Customer, joon: Customer, platform: WalletClient
 ) -> None:
-    platform.transfer(mina.account_id, joon.account_id, "0.01", "USD", "used")
-    reuse = "UPDATE payments SET id = 'used' WHERE id = new.id"
-    with app.trigger("app", "AFTER INSERT ON payments", reuse):
-        mina.withdraw("40")
-        mina.expect_notice("We need to check this payment")
-    assert app.sql("pretend-bank", "SELECT * FROM orders WHERE id = 'used'") == []
-    assert "Payment used needs a person" in app.log.read_text()
+    request_id = uuid4()
+    used = str(uuid5(request_id, mina.account_id))
+    platform.transfer(mina.account_id, joon.account_id, "0.01", "USD", used)
+    mina.page.evaluate("id => { crypto.randomUUID = () => id }", str(request_id))
+    mina.withdraw("40")
+    mina.expect_notice("We need to check this payment")
+    assert app.sql("pretend-bank", "SELECT * FROM orders WHERE id = ?", used) == []
+    assert f"Payment {used} needs a person" in app.log.read_text()
     mina.expect_balance("$99.99")
     assert [line["kind"] for line in joon.get("home")["history"]] == ["adjustment"]
 
