@@ -237,7 +237,7 @@ def test_limits_stop_payments_but_never_money_that_returns(
         mina.expect_notice("We have your request")
     mina.top_up("2000")
     mina.top_up("0.01")
-    mina.expect_notice("can't hold that much")
+    mina.expect_notice("over its cap")
     joon.top_up("500")
     joon.withdraw("500")
     joon.withdraw("0.01")

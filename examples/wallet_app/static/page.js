@@ -5,7 +5,7 @@ import { RETRY_MS, call, deliver, undelivered, watch } from "./network.js";
 const REASONS = {
   insufficient_funds: "You don't have enough money.",
   spending_limit_exceeded: "That is over your daily limit.",
-  max_balance_exceeded: "The receiving wallet can't hold that much.",
+  max_balance_exceeded: "That would put the receiving account over its cap.",
   same_account: "You can't pay yourself.",
   refund_exceeded: "That was already refunded.",
   card_declined: "The card was declined.",
