@@ -151,10 +151,8 @@ class GroupCopiers:
         name = tail_name(timeline, number, self._session)
         await in_archive_thread(self._location.create, name, seal(self._secret, name, b""))
         try:
-            with suppress(CopierError):
-                await self._take([Open(number, each.partitions) for each in self._copiers])
-            with suppress(OSError):  # the pruning of cuts reports a missing permission
-                await in_archive_thread(self._location.delete, name)
+            await self._attempt([Open(number, each.partitions) for each in self._copiers])
+            await self._discard(name)
             yield
         finally:
             await asyncio.gather(*(each.close(self._session) for each in self._copiers))
@@ -187,13 +185,19 @@ class GroupCopiers:
         journals = {n: journal for each in shares for n, journal in each.journals.items()}
         return Ends(dict(sorted(journals.items())), min(each.complete_ms for each in shares))
 
-    async def store_tails(self, number: int, previous: Cut | None) -> tuple[StoredTail, ...]:
+    async def store_tails(self, cut: Cut, previous: Cut | None) -> tuple[StoredTail, ...]:
         """Have the messages of the finished cut stored, except those that `previous` covers."""
         steps = []
         for copier in self._copiers:
             covered = previous.of(copier.partitions).journals if previous else {}
-            steps.append(StoreTail(number, {n: end.stream_sequence for n, end in covered.items()}))
-        return tuple(each.tail for each in await self._take(steps) if each.tail)
+            after = {n: end.stream_sequence for n, end in covered.items()}
+            steps.append(StoreTail(cut.number, after))
+        tails = tuple(each.tail for each in await self._attempt(steps) if each.tail)
+        if self._failed:  # each retry stores new tails, and nothing is pruned without new cuts
+            for tail in tails:
+                await self._discard(tail_name(cut.timeline, cut.number, tail.id))
+        self._raise_failures()
+        return tails
 
     def check_listed(self, cut: Cut, listed: Collection[str]) -> None:
         """Raise CopierError unless a listing of the service's location has a cut's tails."""
@@ -211,6 +215,12 @@ class GroupCopiers:
 
     async def _take(self, steps: Sequence[Step]) -> list[CopierResponse]:
         """Give each copier its step, and wait for all of them."""
+        responses = await self._attempt(steps)
+        self._raise_failures()
+        return responses
+
+    async def _attempt(self, steps: Sequence[Step]) -> list[CopierResponse]:
+        """Like `_take`, but only note failures, and return the other copiers' responses."""
         taking = {
             copier: asyncio.create_task(copier.take(self._session, step))
             for copier, step in zip(self._copiers, steps, strict=True)
@@ -234,8 +244,11 @@ class GroupCopiers:
                 self._failed.add(copier)
             else:
                 responses.append(response)
-        self._raise_failures()
         return responses
+
+    async def _discard(self, name: str) -> None:
+        with suppress(OSError):  # the pruning of cuts reports a missing permission
+            await in_archive_thread(self._location.delete, name)
 
     def _raise_failures(self) -> None:
         if delays := [each.delay for each in self._copiers if each in self._failed]:

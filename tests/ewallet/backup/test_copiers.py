@@ -274,6 +274,21 @@ async def test_no_cut_is_stored_after_a_copiers_disk_was_swapped(
     assert await backed_up(site.folder) == 10
 
 
+async def test_tails_do_not_pile_up_while_one_copier_may_only_read(site: Site) -> None:
+    class ReadOnlyFolder(Folder):
+        def create(self, name: str, data: bytes) -> None:  # noqa: ARG002
+            raise PermissionError(f"{name} is read-only")
+
+    await site.copier(0)
+    await site.copier(1, ReadOnlyFolder(site.folder.path))
+    service = await site.service()
+    await site.wallet.grow()
+    for _ in range(3):
+        with pytest.raises(CopierError, match=r"^Copier 1 .* is read-only"):
+            await service.advance()
+    assert not site.files("tails")
+
+
 async def test_a_swapped_or_missing_tail_is_detected_and_a_full_cut_supersedes_it(
     site: Site,
 ) -> None:
