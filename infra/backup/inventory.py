@@ -87,13 +87,19 @@ class Inventory:
         self._number = 0
         """The highest number that an undamaged inventory has, even one with an earlier secret."""
         self._shard = shard
-        self._own: dict[str, _Entry] = {}
+        self._shards = self._load(secret, only)
+        """Some are out of date for good, if copiers have been added or removed."""
+        self._own = self._shards.get(shard, {})
         """The entries that `store` would replace."""
-        self._stored = self._load(secret, only)
         self._entries: dict[str, _Entry] = {}
         """By name, the files that the last search for holes came across."""
         self.has_unread = False
         """Whether a search without `may_read` has passed a file that is new or has changed."""
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether a search has passed a file that is new or has changed since the last `store`."""
+        return self.has_unread or not self._entries.items() <= self._own.items()
 
     def holes(
         self, ends: Mapping[int, StoredEnd], base: Base | None, *, may_read: bool = True
@@ -119,7 +125,7 @@ class Inventory:
 
     def hand_over(self, timeline: str, secret: str) -> None:
         """Give what is known to a timeline that inherits these files in the same location."""
-        if entries := self._stored | self._entries:
+        if entries := _merged(self._shards.values()) | self._entries:
             self._store(timeline, entries, secret)
 
     def _store(self, timeline: str, entries: Mapping[str, _Entry], secret: str) -> None:
@@ -199,7 +205,7 @@ class Inventory:
 
         Return None if nothing can be said without reading the file.
         """
-        entry = self._entries.get(name) or self._stored.get(name)
+        entry = self._entries.get(name) or self._stored_entry(name, stat)
         if entry is not None and entry.stat == stat:
             # The file is unchanged. If it was damaged, it still gets another read where possible.
             needs_no_read = entry.is_intact or read is None
@@ -215,6 +221,11 @@ class Inventory:
         # An intact file has changed, perhaps only by being copied, so judge it by its size.
         return entry._replace(is_intact=entry.stat.size_bytes == stat.size_bytes)
 
+    def _stored_entry(self, name: str, stat: Stat) -> _Entry | None:
+        """Return the entry that describes a file as it is now, or else its latest one."""
+        entries = [shard[name] for shard in self._shards.values() if name in shard]
+        return max(entries, key=lambda it: (it.stat == stat, _recency(it)), default=None)
+
     def _read_part(self, journal: str, first: int, stat: Stat) -> _Entry:
         try:
             last = self._archive.part(journal, first)[-1].sequence
@@ -225,7 +236,7 @@ class Inventory:
     def _read_file(self, name: str, file: StoredFile, stat: Stat) -> _Entry:
         return _Entry(stat, is_intact(self._location, name, file))
 
-    def _load(self, secret: str | None, only: Iterable[int] | None) -> dict[str, _Entry]:
+    def _load(self, secret: str | None, only: Iterable[int] | None) -> dict[str, dict[str, _Entry]]:
         """Return the entries of the newest authentic object in each shard that counts."""
         prefix = _prefix(self._timeline)
         wanted = {"", self._shard, *map(journal_stream, only or ())}
@@ -243,16 +254,20 @@ class Inventory:
                     self._number = max(self._number, int(number))
                 content = unseal(secret, name, data)
                 shards[shard] = msgspec.msgpack.decode(content, type=dict[str, _Entry])
-        self._own = shards.get(self._shard, {})
-        return _merged(shards.values())
+        return shards
+
+
+def _recency(entry: _Entry) -> tuple[int, bool]:
+    """Order a file's entries. An unchanged file is reread only until it is intact."""
+    return entry.stat.modified_s, entry.is_intact
 
 
 def _merged(shards: Iterable[dict[str, _Entry]]) -> dict[str, _Entry]:
-    """Return the latest entry of each file. An unchanged file is reread only until it is intact."""
+    """Return the latest entry of each file."""
     merged: dict[str, _Entry] = {}
     for shard in shards:
         latest = {
-            name: max(merged[name], shard[name], key=lambda it: (it.stat.modified_s, it.is_intact))
+            name: max(merged[name], shard[name], key=_recency)
             for name in merged.keys() & shard.keys()
         }
         merged |= shard

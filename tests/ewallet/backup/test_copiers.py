@@ -1,6 +1,7 @@
 """Copiers keep the backup's guarantees, whatever happens to them or to their service."""
 
 import asyncio
+import os
 import shutil
 import subprocess
 import sys
@@ -346,6 +347,19 @@ async def test_each_copier_checks_its_own_parts_and_together_they_leave_none_unr
         inventory = Inventory(archive, cut.timeline, SECRET)
         inventory.holes(cut.stored_ends, None, may_read=False)
         assert inventory.has_unread != is_last
+
+
+async def test_a_part_that_was_restored_with_an_earlier_time_is_read_only_once(site: Site) -> None:
+    archive = Archive(site.folder, part_bytes=SMALL.part_bytes)
+    await site.check_follows(await site.service(0), 120)
+    cut = stored(site.folder).cut
+    await refill(site.wallet.broker, archive, cut, SECRET)
+    (part,) = site.folder.path.glob("EVT_2-*/1")
+    os.utime(part, (1, 1))
+    await refill(site.wallet.broker, archive, cut, SECRET, [2])
+    inventory = Inventory(archive, cut.timeline, SECRET)
+    assert inventory.holes(cut.stored_ends, None, may_read=False) == []
+    assert not inventory.has_unread
 
 
 async def test_copiers_begin_only_once_the_upgrade_is_finalized(site: Site) -> None:
