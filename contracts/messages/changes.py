@@ -1,4 +1,4 @@
-"""Account changes, which readers push to proxies for live balances.
+"""Changes of balances, which readers push to proxies for live balances.
 
 Each proxy announces the accounts that it watches, and readers push it their changes. Pushes can be
 lost; a proxy that detects a gap fills it with a `ChangesQuery`.

@@ -73,7 +73,7 @@ class Feed(Generic[L]):
     ) -> None:
         """`owner_of` returns whose accounts a listener may watch, None if it may watch all.
 
-        `version` is the last of the proxy's previous feed, whose frames may still arrive.
+        Versions continue from `version`, because frames for an earlier feed may still arrive.
         """
         self.partition = partition
         self.version = version
@@ -110,7 +110,7 @@ class Feed(Generic[L]):
         return self._added_in[account_id] <= self._covered_version
 
     def announcement(self, proxy_id: str) -> Announcement:
-        """Return what tells the readers which accounts are watched now."""
+        """Return the message that tells the readers which accounts are watched now."""
         hashes = np.fromiter(self._hashes.values(), ACCOUNT_HASH_DTYPE)
         return Announcement(proxy_id, self.version, hashes.tobytes())
 

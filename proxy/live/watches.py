@@ -76,7 +76,7 @@ class Watches:
         self._retired_version = 0
         """The highest version of any feed that has ended. A new feed continues from there."""
         self._has_new_accounts = defaultdict[int, asyncio.Event](asyncio.Event)
-        """By partition."""
+        """By partition, set when an account has yet to be announced."""
         self._has_gaps = asyncio.Event()
 
     def watch(self, listener: Listener, account_id: str, cursor: EventCursor | None) -> None:

@@ -57,7 +57,10 @@ class WatchedAccounts:
             self._counters[hashes % _COUNTERS] -= 1
 
     def may_include(self, numbers: Numbers) -> Mask:
-        """Return whether each account may be watched; False for NO_ACCOUNT. Requires a proxy."""
+        """Return whether each account may be watched; False for NO_ACCOUNT.
+
+        Call it only after a successful `put`.
+        """
         is_local = numbers != NO_ACCOUNT
         hashes = self._hashes_of(numbers[is_local])
         is_watched = np.zeros(len(numbers), np.bool_)
@@ -76,7 +79,7 @@ class WatchedAccounts:
         return self._hash_by_number.take(numbers)
 
     def route(self, changes: Sequence[Change]) -> Iterator[tuple[str, list[Change]]]:
-        """Yield the id of each proxy that watches any of the changes, and those in order."""
+        """Yield the id of each proxy that watches any of the changes, with its changes in order."""
         if not self._by_proxy:
             return
         counters = self._counters.data

@@ -18,7 +18,7 @@ from reader.core.watched import WatchedAccounts
 _log = logging.getLogger(__name__)
 
 _EVERY_PROXY: Final = ""
-"""In place of a proxy's id: the destination of frames that cover all accounts."""
+"""In place of a proxy's id: the recipient of frames that cover all accounts."""
 
 
 async def send_changes(broker: Broker, subject: str, frames: list[ChangeFrame]) -> None:
@@ -34,14 +34,14 @@ async def send_changes(broker: Broker, subject: str, frames: list[ChangeFrame]) 
             )
 
 
-class _Destination(Struct):
-    """A subject that gets a series of consecutive frames."""
+class _Recipient(Struct):
+    """One proxy, or all of them, to which a series of consecutive frames is pushed."""
 
     subject: str
     pushed: int
     """The sequence up to which changes were pushed."""
     version: int | None
-    """That of the announcement by which changes are selected; None if all are pushed."""
+    """The version of the announcement that selects the changes; None if all are pushed."""
     expires_s: float = 0.0
     """By the event loop's clock."""
 
@@ -56,7 +56,7 @@ class Changes:
         self._projection = projection
         self._unsent = unsent
         self._watched = WatchedAccounts(projection.accounts.account_ids)
-        self._destinations: dict[str, _Destination] = {}
+        self._recipients: dict[str, _Recipient] = {}
         """By proxy id, in the order in which they expire."""
 
     async def serve(self, broker: Broker) -> SubjectSubscription:
@@ -69,33 +69,33 @@ class Changes:
         The list is None if no proxy is listening. The accounts are None if all of them matter.
         """
         self._expire()
-        if not self._destinations:
+        if not self._recipients:
             return None, None
-        if _EVERY_PROXY in self._destinations:
+        if _EVERY_PROXY in self._recipients:
             return [], None
         return [], self._watched
 
     def push(self, changes: list[Change]) -> None:
         """Push the changes of the frame that was just applied to the proxies that want them."""
-        if _EVERY_PROXY in self._destinations:
-            self._push(self._destinations[_EVERY_PROXY], changes)
+        if _EVERY_PROXY in self._recipients:
+            self._push(self._recipients[_EVERY_PROXY], changes)
         for proxy_id, selected in self._watched.route(changes):
-            self._push(self._destinations[proxy_id], selected)
+            self._push(self._recipients[proxy_id], selected)
 
-    def _push(self, destination: _Destination, changes: list[Change]) -> None:
-        """Bring a destination up to the tip, in as many frames as its changes need."""
+    def _push(self, recipient: _Recipient, changes: list[Change]) -> None:
+        """Bring a recipient up to the tip, in as many frames as its changes need."""
         while len(changes) > CHANGE_FRAME_CHANGES_MAX:
             cut = CHANGE_FRAME_CHANGES_MAX
             while changes[cut - 1].sequence == changes[cut].sequence:
                 cut -= 1  # the changes of an event stay together
-            self._push_frame(destination, changes[:cut], changes[cut - 1].sequence)
+            self._push_frame(recipient, changes[:cut], changes[cut - 1].sequence)
             changes = changes[cut:]
-        self._push_frame(destination, changes, self._projection.cursor.tip.sequence)
+        self._push_frame(recipient, changes, self._projection.cursor.tip.sequence)
 
-    def _push_frame(self, destination: _Destination, changes: list[Change], tip: int) -> None:
-        frame = ChangeFrame(self._partition, destination.pushed, tip, changes, destination.version)
-        destination.pushed = tip
-        self._unsent.add(destination.subject, [frame])
+    def _push_frame(self, recipient: _Recipient, changes: list[Change], tip: int) -> None:
+        frame = ChangeFrame(self._partition, recipient.pushed, tip, changes, recipient.version)
+        recipient.pushed = tip
+        self._unsent.add(recipient.subject, [frame])
 
     def _on_announcement(self, data: bytes) -> None:
         """Push the announced accounts' changes from now on, or else those of all accounts."""
@@ -107,29 +107,29 @@ class Changes:
                 subject = watched_subject(self._partition, proxy_id)
                 self._renew(proxy_id, subject, announcement.version)
                 return
-            self._destinations.pop(proxy_id, None)
+            self._recipients.pop(proxy_id, None)
         self._renew(_EVERY_PROXY, change_subject(self._partition), None)
 
     def _renew(self, proxy_id: str, subject: str, version: int | None) -> None:
-        """Keep a destination, and push an empty frame that shows it any gap and what is covered."""
-        destination = self._destinations.pop(proxy_id, None)
-        if destination is None:
+        """Put off a recipient's expiry, and push an empty frame, by which it detects gaps."""
+        recipient = self._recipients.pop(proxy_id, None)
+        if recipient is None:
             # No changes were collected for it so far, so no frame may claim to cover them.
-            destination = _Destination(subject, self._projection.cursor.tip.sequence, version)
-        elif destination.version != version:
+            recipient = _Recipient(subject, self._projection.cursor.tip.sequence, version)
+        elif recipient.version != version:
             # The events since the last push were searched only for the former accounts.
-            self._push(destination, [])
-            destination.version = version
-        destination.expires_s = asyncio.get_running_loop().time() + LISTEN_TIMEOUT_MS / 1_000
-        self._destinations[proxy_id] = destination
-        self._push(destination, [])
+            self._push(recipient, [])
+            recipient.version = version
+        recipient.expires_s = asyncio.get_running_loop().time() + LISTEN_TIMEOUT_MS / 1_000
+        self._recipients[proxy_id] = recipient
+        self._push(recipient, [])
 
     def _expire(self) -> None:
-        while self._destinations:
-            proxy_id, oldest = next(iter(self._destinations.items()))
+        while self._recipients:
+            proxy_id, oldest = next(iter(self._recipients.items()))
             if asyncio.get_running_loop().time() < oldest.expires_s:
                 return
-            del self._destinations[proxy_id]
+            del self._recipients[proxy_id]
             self._watched.remove(proxy_id)
 
 

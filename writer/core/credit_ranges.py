@@ -110,7 +110,7 @@ def _decide_ranges(
 
 
 def _payee_numbers(partition: Partition, account_ids: list[str], payees: Numbers) -> Numbers:
-    """Return `_Columns.numbers`."""
+    """Return, per account, its number if it is a payee that was opened here, else NO_ACCOUNT."""
     payee_indexes = distinct(payees)
     payee_ids = [account_ids[index] for index in payee_indexes.tolist()]
     found = map(partition.accounts.numbers.get, payee_ids, repeat(NO_ACCOUNT))

@@ -223,7 +223,7 @@ class Machine:
         and whatever was decided is covered by the tip.
         """
         self._is_settling = False
-        """Whether a run of settlements is open. End it before anything reads balances or keys."""
+        """Whether settlements await `_end_settling`. Call it before reading balances or keys."""
 
     def timestamp(self, now_ms: int = 0) -> int:
         """Read the hybrid logical clock, Unix ms. New events and outgoing steps carry this time."""

@@ -279,10 +279,12 @@ export class WalletClient {
   /**
    * Yield live balances: the `state` of each account, and then every `change`, once and in order.
    *
-   * After its first update, it reconnects until you leave the loop or abort `signal`. It then
-   * yields the missed changes and each account's `state`, which is marked `conflated` if there were
-   * too many. It ends with RejectedError if the key is rejected or an account can't be watched, and
-   * with UnavailableError only if it can't start by the deadline.
+   * After its first update, it reconnects until you leave the loop or abort `signal`. After each
+   * reconnect, it yields the missed changes and each account's `state`. If too many changes were
+   * missed, an update marked `conflated` replaces them.
+   *
+   * It ends with RejectedError if the key is rejected or an account can't be watched, and with
+   * UnavailableError only if it can't start by the deadline.
    */
   subscribe(accountIds: readonly string[], options: T.SubscribeOptions = {}) {
     return subscribe(this.#transport, accountIds, options);

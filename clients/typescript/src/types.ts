@@ -64,7 +64,10 @@ export type Problem = Pick<ProblemDocument, "code" | "detail"> & Partial<Problem
 export interface ClientOptions {
   /** An API key or a token. A function is called before each request, so it can renew a token. */
   key?: string | (() => string | Promise<string>) | undefined;
-  /** The deadline for a request with all its retries, and for the start of `subscribe`: 30,000. */
+  /**
+   * The deadline for a request with all its retries, for each outage of `follow`, and for the start
+   * of `subscribe`: 30,000.
+   */
   timeoutMs?: number | undefined;
   /** Sends HTTP requests instead of the global `fetch`. It must pass on all of `init`. */
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;

@@ -147,9 +147,10 @@ class AsyncSubscription:
                 for message in self._accounts.subscribe_messages():
                     await websocket.send_str(message)
         except aiohttp.WSServerHandshakeError as error:
-            is_final = (
-                _denies_access(error) if self._has_started else not is_retryable(error.status)
-            )
+            if self._has_started:
+                is_final = _denies_access(error)
+            else:
+                is_final = not is_retryable(error.status)
             kind = RejectedError if is_final else UnavailableError
             text = f"{self._url} did not accept the subscription: HTTP status {error.status}"
             request_id = error.headers.get(REQUEST_ID) if error.headers else None
