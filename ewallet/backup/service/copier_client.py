@@ -13,7 +13,7 @@ from contracts.partitions import divide_into_groups, format_ranges, with_coordin
 from contracts.subjects import copier_process_subject, copier_subject
 from ewallet.backup.service.copier import Ends
 from ewallet.backup.service.copier_messages import (
-    HOLD_S,
+    LONG_POLL_S,
     OWN_COPY,
     Close,
     CopierRequest,
@@ -34,7 +34,7 @@ from infra.runtime.process import FatalError
 
 _log = logging.getLogger(__name__)
 
-_RESPONSE_S_MAX: Final = HOLD_S + 7.0
+_RESPONSE_S_MAX: Final = LONG_POLL_S + 7.0
 _SLOW_S: Final = 10.0
 """A copier whose step takes longer is reported."""
 _START_S: Final = 3.0
@@ -91,7 +91,7 @@ class RemoteCopier:
     async def keep_alive(self) -> None:
         """Repeat the last request, so that the session outlasts the wait for a slow copier."""
         with suppress(BrokerError):
-            await self._broker.request(self._subject, self._last_request, timeout_s=HOLD_S)
+            await self._broker.request(self._subject, self._last_request, timeout_s=LONG_POLL_S)
 
     def fail(self, problem: str) -> None:
         """Note a failure, and give a standby the chance to take the next session."""
@@ -102,7 +102,7 @@ class RemoteCopier:
         """End a session, if the copier can be reached."""
         request = msgpack.encode(CopierRequest(session, self._sequence + 1, Close()))
         with suppress(BrokerError):
-            await self._broker.request(self._subject, request, timeout_s=HOLD_S)
+            await self._broker.request(self._subject, request, timeout_s=LONG_POLL_S)
 
 
 class GroupCopiers:
@@ -114,7 +114,7 @@ class GroupCopiers:
         self.missing_parts: int | None = None
         """The number of holes, or None until one is found or all copiers have looked."""
         self.snapshot_failures = 0
-        """Those that the copiers have reported. The caller may reset it."""
+        """Failed attempts that the copiers have reported. The caller may reset the count."""
         self._broker = broker
         self._location = location
         self._secret = secret

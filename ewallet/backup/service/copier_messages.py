@@ -1,7 +1,7 @@
 """The protocol by which a backup service directs its copiers. No frame passes through the service.
 
     service                                  each copier
-    stores a challenge      ── Open ──────▶  finds it in its own location, or refuses
+    stores a challenge      ── Open ──────▶  finds it in its own location, or fails
     for each cut:
       for each `cut_rounds` ── Read ──────▶  reads its journals, and stores full parts
                             ── Finish ────▶  waits for those parts, and reports its tips
@@ -12,8 +12,8 @@ A session joins one service to one process of a copier, and has its own position
 So a second service or a doubled copier can't disturb it. After any failure, the service ends the
 sessions of all copiers and opens new ones.
 
-A step may take hours, as in a first copy. So a copier responds within `HOLD_S` even if it is not
-done, and the service repeats the request. All messages are MessagePack.
+A step may take hours, as in a first copy. So a copier responds within `LONG_POLL_S` even if it is
+not done, and the service repeats the request. All messages are MessagePack.
 """
 
 from typing import Final
@@ -24,7 +24,7 @@ from ewallet.backup.service.copier import Ends
 from ewallet.history.running import Growth, Round
 from ewallet.history.stored_cuts import Cut, RandomId, StoredTail
 
-HOLD_S: Final = 1.0
+LONG_POLL_S: Final = 1.0
 
 OWN_COPY: Final = "own"
 """The `copy_id` of the wallet's own location, as opposed to a second copy."""

@@ -1,4 +1,4 @@
-"""A copier's side of `copier_messages`. It copies only when, and what, a backup service says."""
+"""A copier's side of `copier_messages`. A backup service says what to copy, and when."""
 
 import asyncio
 import logging
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from contracts.subjects import copier_process_subject, copier_subject
 from ewallet.backup.service.copier import STORAGE_ERRORS, JournalCopier, journal_copier
 from ewallet.backup.service.copier_messages import (
-    HOLD_S,
+    LONG_POLL_S,
     OWN_COPY,
     Close,
     CopierRequest,
@@ -53,7 +53,7 @@ class _Session:
     """Carries out the request with that sequence."""
     used_s: float = 0.0
     snapshot_failures: int = 0
-    """Those that its service knows of, or that came before it."""
+    """The process's count of them when this session began, or last reported it."""
 
 
 class CopierServer:
@@ -74,11 +74,11 @@ class CopierServer:
         self.cut: Cut | None = None
         """The newest stored cut, without messages. None while no service uses this process."""
         self.partitions: Collection[int] = ()
-        """Those of that cut which this copier has been given."""
+        """The partitions that the service has given this copier."""
         self.loss_count = 0
         """How often a service has reported that files have vanished."""
         self.snapshot_failures = 0
-        """The caller counts them here for the services, whose metrics the alerts watch."""
+        """Failed attempts, which the caller counts. They are reported to the services' metrics."""
         self._broker = broker
         self._location = location
         self._secret = secret
@@ -122,7 +122,7 @@ class CopierServer:
             session.sequence = request.sequence
             session.step = asyncio.create_task(self._take(session, request))
         step = session.step
-        await asyncio.wait([step], timeout=HOLD_S)
+        await asyncio.wait([step], timeout=LONG_POLL_S)
         if not step.done():
             return CopierResponse(self._id, is_done=False)
         if step.cancelled():
