@@ -71,7 +71,7 @@ class Backup:
     def snapshot_sequence(self) -> int:
         return self._snapshot.stream_sequence if self._snapshot else 0
 
-    def has_due_snapshots(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Return whether the backup has all snapshots that are due at its newest cut."""
         if self._cut is None or self._snapshot is None:
             return False

@@ -2,8 +2,11 @@
 
 A real wallet, with a writer process for each partition, one reader and one proxy, gets a few Arrow
 requests. Then one writer gets the same requests from the played peers. Both times, NATS counts the
-messages and bytes that reach that writer. The requests are seconds apart, because a small machine
-needs that long for each. Exits with 0 if all counts agree within a tenth.
+messages and bytes that reach that writer.
+
+The requests are seconds apart, because a small machine needs that long for each. Real peers then
+time out, and so probe and resend. These repeats are listed apart: `bench.million` passes only if
+its writer and reader never lag that long. Exits with 0 if the other counts agree within a tenth.
 """
 
 import asyncio
@@ -27,8 +30,10 @@ from bench.reports.comparison import table
 from bench.reports.million import Plan
 from bench.settings import BenchError
 from contracts import subjects
-from contracts.messages.frames import RESULT_FRAME
+from contracts.messages.batches import TransferBatch, transfers_of
+from contracts.messages.frames import RESULT_FRAME, STEP_FRAME, decode_commands, split_deadline
 from contracts.messages.status import WriterStatus, decode_status
+from contracts.messages.steps import Acknowledgement, Credit, CreditRange
 from ewallet.nats.accounts import REQUESTERS, WALLET
 from ewallet.nats.permissions import Role
 from infra.broker.nats.wire import Message
@@ -36,6 +41,7 @@ from infra.broker.nats.wire import Message
 _REQUESTS: Final = 3
 _REQUEST_S: Final = 8.0
 _TOLERANCE: Final = 0.1
+_REPEATS: Final = "repeats"
 
 
 def main() -> int:
@@ -47,11 +53,15 @@ async def _compare(plan: Plan, folder: Path | None) -> None:
     load = Load(plan, _REQUESTS)
     real = await count_real(load, folder, _REQUEST_S)
     played = await count_played(load, folder, _REQUEST_S)
-    ratios = {name: played[name] / count for name, count in real.items()}
-    rows = [(name, f"{real[name]:,}", f"{played[name]:,}", f"{ratios[name]:.3f}") for name in real]
+    rows = [
+        (name, f"{real[name]:,}", f"{played[name]:,}", f"{played[name] / max(real[name], 1):.3f}")
+        for name in sorted({*real, *played})
+    ]
     print(table(("to one writer", "real", "played", "ratio"), rows))
-    if any(abs(ratio - 1) > _TOLERANCE for ratio in ratios.values()):
-        raise BenchError("the played peers differ from real ones by more than a tenth")
+    for name in sorted({*real, *played}):
+        is_close = abs(played[name] - real[name]) <= _TOLERANCE * real[name]
+        if not is_close and not name.startswith(_REPEATS):
+            raise BenchError(f"the played {name} differ from the real ones by more than a tenth")
 
 
 async def count_real(load: Load, folder: Path | None, request_s: float) -> Counter[str]:
@@ -107,16 +117,23 @@ async def _open_involved_accounts(group: Group, load: Load) -> None:
 async def _count(
     group: Group, load: Load, request_s: float, pay: Callable[[int], Awaitable[None]]
 ) -> Counter[str]:
-    """Count what the writer's queue receives, and all that its connection does, leases included."""
+    """Count what the writer's connection receives. Most that is not from its queue is leases."""
     counts = Counter[str]()
+    queued = Counter[str]()
+    seen = set[object]()
 
     def note_queued(message: Message) -> None:
-        counts["queued messages"] += 1
-        counts["queued bytes"] += len(message.data)
+        kind, identities = _identify(message)
+        if identities <= seen:
+            kind = _REPEATS
+        seen.update(identities)
+        for unit, size in (("messages", 1), ("bytes", len(message.data))):
+            counts[f"{kind}, {unit}"] += size
+            queued[unit] += size
 
     def delivered() -> Counter[str]:
         (writer,) = (each for each in group.connections() if each["name"].startswith(writer_id))
-        return Counter({"all messages": writer["out_msgs"], "all bytes": writer["out_bytes"]})
+        return Counter({"messages": writer["out_msgs"], "bytes": writer["out_bytes"]})
 
     writer_id = await _leader_id(group)
     tap = await group.client(WALLET)
@@ -129,7 +146,24 @@ async def _count(
         await pay(number)
         await asyncio.sleep(began_s + (number + 1) * request_s - monotonic())
     await tap.flush()
-    return counts + (delivered() - before)
+    for unit, size in (delivered() - before - queued).items():
+        counts[f"others, {unit}"] = size
+    return counts
+
+
+def _identify(message: Message) -> tuple[str, set[object]]:
+    """Return the kind of a queued message, and what it says, in terms that a resend keeps."""
+    if message.subject == subjects.command_subject(PARTITION):
+        frame = decode_commands(split_deadline(message.data)[1])
+        commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
+        return "commands", set(commands)
+    identities = set[object]()
+    for step in STEP_FRAME.decode(message.data).steps:
+        if isinstance(step, Acknowledgement):
+            identities.add((step.receiver, step.end_offset))
+        elif isinstance(step, Credit | CreditRange):
+            identities.add(step)
+    return "steps", identities
 
 
 async def _leader_id(group: Group) -> str:

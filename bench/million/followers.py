@@ -1,10 +1,8 @@
 """The stages behind the writer. The benchmark plays the leader, and appends its recorded frames."""
 
 import asyncio
-from bisect import bisect_right
 from collections.abc import Callable
 from functools import partial
-from itertools import accumulate
 from operator import contains
 from pathlib import Path
 
@@ -45,8 +43,6 @@ class _Leader:
         self._broker = broker
         self._journal = journal
         self.stream_sequence = 0
-        _, *self._ends = accumulate(map(len, [journal.openings, *journal.by_request]))
-        """For each request, the stream sequence of its last frame."""
         self.feed = Feed(self.send, len(journal.by_request))
 
     async def open_accounts(self) -> None:
@@ -57,7 +53,7 @@ class _Leader:
 
     def in_requests(self, stream_sequence: Callable[[], int]) -> Callable[[], int]:
         """Convert a function that tells a follower's position."""
-        return lambda: bisect_right(self._ends, stream_sequence())
+        return lambda: self._journal.requests_until(stream_sequence())
 
     async def _append(self, frames: list[bytes]) -> None:
         subject = subjects.journal_subject(PARTITION)
@@ -96,8 +92,13 @@ async def measure_standby(load: Load, folder: Path | None, journal: Journal) -> 
         return await measure(group, leader.feed, {"standby": Gauge(leader.in_requests(replayed))})
 
 
-async def measure_reader(load: Load, folder: Path | None, journal: Journal) -> list[Stage]:
-    """Measure a reader that serves all reads of funds. Raise BenchError if a balance is wrong."""
+async def measure_reader(
+    load: Load, folder: Path | None, journal: Journal
+) -> tuple[list[Stage], float]:
+    """Measure a reader that serves all reads of funds, and count its results per batch.
+
+    Raise BenchError if a balance is wrong.
+    """
     async with new_group(load.plan, folder) as group:
         broker = await group.wallet()
         await serve_reader_consumers(broker, [PARTITION])
@@ -117,8 +118,7 @@ async def measure_reader(load: Load, folder: Path | None, journal: Journal) -> l
         completed = Gauge(lambda: proxies.completed_count)
         stages = await measure(group, Feed(send, load.request_count), {"reader": completed})
         await _check_balances(group, load, proxies)
-        stages[0].usage["results per batch"] = proxies.result_count / load.request_count
-        return stages
+        return stages, proxies.result_count / load.request_count
 
 
 class _Proxies:
@@ -171,8 +171,13 @@ async def _check_balances(group: Group, load: Load, proxies: _Proxies) -> None:
             raise BenchError(f"{wrong_count} balances differ from the sums of their transfers")
 
 
-async def measure_backup(load: Load, folder: Path | None, journal: Journal) -> list[Stage]:
-    """Measure the copier and its snapshot processes, which share all cores with NATS."""
+async def measure_backup(
+    load: Load, folder: Path | None, journal: Journal
+) -> tuple[list[Stage], float]:
+    """Measure the copier and its snapshot processes, which share all cores with NATS.
+
+    Also return the bytes that they store in the backup each second.
+    """
     async with new_group(load.plan, folder) as group:
         broker = await group.wallet()
         leader = _Leader(broker, journal)
@@ -181,11 +186,9 @@ async def measure_backup(load: Load, folder: Path | None, journal: Journal) -> l
         await backup.start()
         gauges = {
             "copier": Gauge(leader.in_requests(backup.cut_sequence)),
-            "snapshots": Gauge(
-                leader.in_requests(backup.snapshot_sequence), backup.has_due_snapshots
-            ),
+            "snapshots": Gauge(leader.in_requests(backup.snapshot_sequence), backup.is_caught_up),
         }
         copier, snapshots = await measure(group, leader.feed, gauges)
-        uploads = backup.snapshot_bytes() / load.seconds
-        copier.usage["backup bytes"] = copier.own("disk_bytes") + uploads
-        return [copier, snapshots, await asyncio.to_thread(backup.measure_inventory)]
+        inventory = await asyncio.to_thread(backup.measure_inventory)
+        stored_bytes = copier.own("disk_bytes") + backup.snapshot_bytes() / load.seconds
+        return [copier, snapshots, inventory], stored_bytes

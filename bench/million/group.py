@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from bench.million.load import PARTITION
 from bench.reports.million import Plan
-from bench.rig.cluster import Server, await_leader, for_server
+from bench.rig.cluster import REPLICAS, Server, await_leader, for_server
 from bench.rig.cpu import PROC, descendants, running_processes, written_bytes
 from bench.rig.processes import started, tail
 from bench.rig.wallet import PROGRAM, READY_SECONDS_MAX
@@ -57,7 +57,8 @@ class Group:
             "EWALLET_AUTH": "1",
             "EWALLET_BACKUP": str(self.archive.location),
             "EWALLET_BACKUP_SECRET_FILE": str(self.folder / "secret"),
-            "EWALLET_NATS_MONITOR_URL": self.servers[0].monitor_url,
+            # Writers poll every server of a cluster, so the one server is listed three times.
+            "EWALLET_NATS_MONITOR_URL": ",".join([self.servers[0].monitor_url] * REPLICAS),
             "EWALLET_NATS_URL": self._url(role.value),
             "EWALLET_PARTITIONS": str(self.plan.groups),
             "EWALLET_SERVES": str(PARTITION),

@@ -27,6 +27,7 @@ def parser(about: str | None) -> argparse.ArgumentParser:
     add(
         "--rate", type=int, default=_PLAN.rate, help="the wallet's transfers a second (%(default)s)"
     )
+    add("--delay-ms", type=int, default=0, help="added to each of the writer's appends")
     return options
 
 
@@ -34,7 +35,7 @@ def plan_of(given: argparse.Namespace) -> tuple[Plan, Settings]:
     settings = read_settings(default=_SETTINGS)
     if given.groups < 2 or min(given.rows, given.rate) < 1:
         sys.exit("bench: --groups must be at least 2, and --rows and --rate must be positive")
-    return Plan(given.groups, given.rows, given.rate, settings.accounts), settings
+    return Plan(given.groups, given.rows, given.rate, settings.accounts, given.delay_ms), settings
 
 
 def run(work: Coroutine[Any, Any, None]) -> int:

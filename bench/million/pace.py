@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from math import inf
 from statistics import fmean
 from time import monotonic
 from typing import Final, NamedTuple
@@ -112,6 +113,7 @@ def backlog_of(samples: list[Sample], gap_s: float, scheduled_count: int) -> Bac
     ages_s = {at_s: max(at_s - count * gap_s, 0) for at_s, count in samples}
 
     def during(third: int) -> list[float]:
-        return [age_s for at_s, age_s in ages_s.items() if at_s // third_s == third] or [third_s]
+        found = [age_s for at_s, age_s in ages_s.items() if at_s // third_s == third]
+        return found or [inf]  # the machine stalled, so the stage can't pass
 
     return Backlog(fmean(during(1)), fmean(during(2)), max(during(0) + during(1) + during(2)))

@@ -103,8 +103,8 @@ async def measure_proxy(load: Load, folder: Path | None, results_per_batch: floa
         group.reserve_core("proxy")
         feed = Feed(send, count, requests_per_item=plan.groups)
         stages = await measure(group, feed, {"proxy": Gauge(lambda: platform.completed_count)})
-        stages[0].usage["http bytes"] = len(bodies[0]) * plan.rate / plan.rows / plan.groups
-    stages[0].usage["sends per transfer"] = partitions.transfer_count / (count * plan.rows)
+    if partitions.transfer_count < count * plan.rows:
+        raise BenchError("the proxy has reported transfers that it never sent")
     return stages
 
 

@@ -4,13 +4,18 @@ Three NATS servers don't fit beside it on two cores. So their appends are timed 
 then uses one server, and the benchmark holds each acknowledgement back until that time has passed.
 """
 
+import asyncio
 import os
+from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import accumulate
 from pathlib import Path
 from statistics import linear_regression
 from time import monotonic
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from bench.million.backup import start_backup
 from bench.million.group import DIVERTED_SUBJECT, STORE_SUBJECT, Group, new_group
@@ -29,6 +34,7 @@ from infra.broker.nats.wire import Client, Message
 
 _IN_PROGRESS_S: Final = 1.0
 """The writer has at most this much of its share in progress. Beyond it, proxies would resend."""
+_TRUNCATION_POLL_S: Final = 0.25
 _TIMED_REQUESTS: Final = 100
 _SETTLEMENT_BYTES: Final = 1_000
 
@@ -52,6 +58,11 @@ class Journal:
     by_request: list[list[bytes]] = field(default_factory=list)
     """Each request's batch, and the frames that follow it until the next one."""
 
+    def requests_until(self, stream_sequence: int) -> int:
+        """Return how many requests have no frame after this one."""
+        ends = list(accumulate(map(len, self.by_request)))
+        return bisect_right(ends, stream_sequence - len(self.openings))
+
 
 async def time_appends(load: Load, folder: Path | None) -> AppendTime:
     """Time appends to three replicas, of frames like a request's debits, credits and settlement."""
@@ -68,7 +79,8 @@ async def time_appends(load: Load, folder: Path | None) -> AppendTime:
                 await stored
                 times_s.append(monotonic() - began_s)
                 sizes.append(len(frame))
-    return AppendTime(*linear_regression(sizes, times_s))
+    per_byte_s, fixed_s = linear_regression(sizes, times_s)
+    return AppendTime(per_byte_s, fixed_s + load.plan.delay_ms / 1_000)
 
 
 async def measure_writer(
@@ -86,14 +98,22 @@ async def measure_writer(
             await until(group, lambda: number - peers.finished() < in_progress_max, "the writer")
             peers.send(number)
 
+        oldest_sequence = 0
+
+        async def watch_truncation() -> None:
+            nonlocal oldest_sequence
+            while True:
+                oldest_sequence = (await broker.extent(journal_stream(PARTITION))).first
+                await asyncio.sleep(_TRUNCATION_POLL_S)
+
+        group.spawn(watch_truncation())
         group.reserve_core("writer")
-        feed = Feed(send, load.request_count)
-        stages = await measure(group, feed, {"writer": Gauge(peers.finished)})
-        extent = await broker.extent(journal_stream(PARTITION))
-        journal_bytes = sum(len(frame) for frames in journal.by_request for frame in frames)
-        stages[0].usage["journal bytes"] = journal_bytes / load.seconds
-        stages[0].usage["truncated share"] = max(1 - extent.byte_count / journal_bytes, 0)
-    return stages, journal
+        gauges = {
+            "writer": Gauge(peers.finished),
+            "truncation": Gauge(lambda: journal.requests_until(oldest_sequence), lambda: True),
+        }
+        writer, truncation = await measure(group, Feed(send, load.request_count), gauges)
+    return [writer, replace(truncation, limit=None, usage={})], journal
 
 
 async def start_writer(

@@ -1,11 +1,14 @@
 """The limit of each stage of one group, and what all groups add up to."""
 
 from collections.abc import Callable, Iterator, Sequence
+from math import inf
 from statistics import median
 from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
+
+from contracts.limits import RESEND_AFTER_MS
 
 STAGES_HEAD: Final = ("stage", "limit", "all rounds", "backlog, s", "at most", "cores")
 READERS: Final = 2
@@ -18,6 +21,11 @@ spread over six directions.
 _GROWTH_S_MAX: Final = 0.5
 """By how much a steady backlog may differ between two thirds of the schedule, or else by a quarter.
 """
+_RESEND_S: Final = RESEND_AFTER_MS / 1_000
+"""After this long, real proxies and peers would add to the load. The played ones never resend."""
+_CUT_AGE_S_MAX: Final = 3
+_READS_PER_PART: Final = 6
+"""By the copier, the inventory and both snapshot processes, and twice for its truncation."""
 _DAY_S: Final = 86_400
 
 
@@ -27,14 +35,16 @@ class _Kind(NamedTuple):
     """Whose counters in `Stage.usage` are the stage's own."""
     per_group: int
     """How many a group has. It is 0 for what other stages include."""
+    backlog_s_max: float = inf
 
 
 _KINDS: Final = {
     "proxy": _Kind("proxy, with an API key", "proxy", 1),
-    "writer": _Kind("writer, with truncation", "writer", 1),
+    "writer": _Kind("writer", "writer", 1, _RESEND_S),
+    "truncation": _Kind("its truncation", "", 0),
     "standby": _Kind("standby", "writer", 1),
-    "reader": _Kind("reader", "reader", READERS),
-    "copier": _Kind("copier", "copier", 1),
+    "reader": _Kind("reader", "reader", READERS, _RESEND_S),
+    "copier": _Kind("copier, until the cut", "copier", 1, _CUT_AGE_S_MAX),
     "snapshots": _Kind("the backup's snapshots", "snapshots", 1),
     "inventory": _Kind("the backup's inventory", "inventory", 1),
     "journal": _Kind("NATS: a journal's three replicas", "nats", 0),
@@ -51,6 +61,8 @@ class Plan(Struct, frozen=True):
     rate: int = 1_000_000
     """Transfers a second."""
     accounts: int = 4_000_000
+    delay_ms: int = 0
+    """How much longer each append takes than on this machine's idle servers."""
 
 
 class Backlog(Struct, frozen=True):
@@ -62,18 +74,22 @@ class Backlog(Struct, frozen=True):
     """The mean of its last third."""
     worst_s: float
 
+    @property
+    def grows(self) -> bool:
+        return self.last_s - self.middle_s > max(_GROWTH_S_MAX, self.middle_s / 4)
+
 
 class Stage(Struct, frozen=True):
     """One measurement of a stage."""
 
     name: str
-    limit: float
-    """The wallet's transfers a second at which this stage is saturated."""
+    limit: float | None
+    """The wallet's transfers a second that saturate this stage. None if it is part of another."""
     backlog: Backlog | None
     """None for periodic work."""
     usage: dict[str, float]
     """Per second of the schedule, each role's "cpu_us", "disk_bytes", "nats_bytes" and
-    "nats_messages", as in "writer cpu_us". Some stages add figures of their own.
+    "nats_messages", as in "writer cpu_us". A counter that stood still is missing.
     """
 
     def own(self, counter: str) -> float:
@@ -87,11 +103,17 @@ class Traffic(NamedTuple):
     byte_count: float
 
 
-class Round(Struct, frozen=True):
-    """One measurement of each stage."""
+class Round(Struct):
+    """One measurement of each stage. Rates are one group's, per second of its share."""
 
     plan: Plan
-    stages: dict[str, Stage]
+    stages: dict[str, Stage] = {}
+    append_s: float = 0
+    """The least time that the append of a batch took."""
+    frames: float = 0
+    journal_bytes: float = 0
+    http_bytes: float = 0
+    backup_bytes: float = 0
 
     def services(self, counter: str) -> float:
         """Return a counter's rate for all processes of all groups, without NATS."""
@@ -135,15 +157,16 @@ def stage_rows(rounds: Sequence[Round]) -> Iterator[tuple[str, ...]]:
         stages = [each.stages[name] for each in rounds if name in each.stages]
         if not stages:
             continue
-        limits = [stage.limit for stage in stages]
+        limits = _limits(stages)
         backlog = _median_backlog(stages)
+        cores = median(stage.own("cpu_us") for stage in stages) / 1e6
         yield (
             kind.title,
-            _millions(median(limits)),
-            f"{_millions(min(limits))} to {_millions(max(limits))}",
+            _millions(median(limits)) if limits else "",
+            f"{_millions(min(limits))} to {_millions(max(limits))}" if limits else "",
             f"{backlog.middle_s:.1f}, then {backlog.last_s:.1f}" if backlog else "",
             f"{backlog.worst_s:.1f}" if backlog else "",
-            f"{median(stage.own('cpu_us') for stage in stages) / 1e6:.2f}",
+            f"{cores:.2f}" if kind.role else "",
         )
 
 
@@ -154,11 +177,14 @@ def verdict(rounds: Sequence[Round]) -> str:
     failures = []
     for name in rounds[0].stages:
         stages = [each.stages[name] for each in rounds]
-        limits[name] = median(stage.limit for stage in stages)
+        limits[name] = median(_limits(stages) or [inf])
+        backlog = _median_backlog(stages)
         if limits[name] < plan.rate:
             failures.append(f"the {name} stage stops at {_millions(limits[name])} million")
-        elif _grows(_median_backlog(stages)):
+        elif backlog and backlog.grows:
             failures.append(f"the backlog of the {name} stage grows")
+        elif backlog and backlog.worst_s > _KINDS[name].backlog_s_max:
+            failures.append(f"the {name} stage lags by up to {backlog.worst_s:.1f} s")
     load = f"{plan.rate:,} transfers a second, in requests of {plan.rows:,}"
     if failures:
         return f"**{plan.groups} groups don't carry {load}:** {', and '.join(failures)}."
@@ -175,10 +201,13 @@ def totals(rounds: Sequence[Round]) -> str:
     def typical(figure: Callable[[Round], float]) -> float:
         return median(map(figure, rounds))
 
-    journal = typical(lambda each: each.all_groups("writer", "journal bytes"))
+    groups = rounds[0].plan.groups
+    journal = groups * typical(lambda each: each.journal_bytes)
+    frames = groups * typical(lambda each: each.frames)
+    append_ms = 1_000 * typical(lambda each: each.append_s)
     cores = typical(lambda each: each.services("cpu_us")) / 1e6
-    http = typical(lambda each: each.all_groups("proxy", "http bytes"))
-    bucket = typical(lambda each: each.all_groups("copier", "backup bytes"))
+    http = groups * typical(lambda each: each.http_bytes)
+    bucket = groups * typical(lambda each: each.backup_bytes)
     disks = typical(lambda each: each.services("disk_bytes")) - bucket
     nats_cores = typical(Round.nats_cores) / _REPLICAS
     nats_disk = typical(lambda each: each.all_groups("journal", "nats disk_bytes")) / _REPLICAS
@@ -186,12 +215,16 @@ def totals(rounds: Sequence[Round]) -> str:
     routed = 2 / 3 * clients + (_REPLICAS - 1) * journal
     nats_network = (clients + 2 * routed) / _REPLICAS  # a routed byte passes two servers
     return (
-        f"**Computed for all groups:** the services keep {cores:.0f} cores busy, receive"
-        f" {_megabytes(http)} of HTTP, and write {_megabytes(disks)} to their disks and"
-        f" {_megabytes(bucket)} to the bucket. Each of three NATS servers keeps {nats_cores:.0f}"
-        f" cores busy, writes {_megabytes(nats_disk)}, and sends and receives"
-        f" {_megabytes(nats_network)} in total. A whole day would add"
-        f" {journal * _DAY_S / 1e12:.0f} TB of journal."
+        f"The writer waited at least {append_ms:.0f} ms for a batch's append."
+        " **These totals are computed:**\n\n"
+        f"- **The services** keep {cores:.0f} cores busy, receive {_megabytes(http)} of HTTP, and"
+        f" write {_megabytes(disks)} to their disks.\n"
+        f"- **Each of three NATS servers** keeps {nats_cores:.0f} cores busy, and has"
+        f" {_megabytes(nats_network)} of traffic. It fsyncs {round(frames, -2):,.0f} frames a"
+        f" second, and writes {_megabytes(nats_disk)}.\n"
+        f"- **The bucket** receives {_megabytes(bucket)}, and serves"
+        f" {_megabytes(_READS_PER_PART * journal)}. A whole day would add"
+        f" {journal * _DAY_S / 1e12:.0f} TB of journal, so this rate suits a peak."
     )
 
 
@@ -200,10 +233,8 @@ def _median_backlog(stages: Sequence[Stage]) -> Backlog | None:
     return Backlog(*map(median, zip(*backlogs, strict=True))) if backlogs else None
 
 
-def _grows(backlog: Backlog | None) -> bool:
-    if backlog is None:
-        return False
-    return backlog.last_s - backlog.middle_s > max(_GROWTH_S_MAX, backlog.middle_s / 4)
+def _limits(stages: Sequence[Stage]) -> list[float]:
+    return [stage.limit for stage in stages if stage.limit is not None]
 
 
 def _millions(per_second: float) -> str:

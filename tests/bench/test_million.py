@@ -36,6 +36,11 @@ def test_a_growing_backlog_rules_the_million_out() -> None:
     assert text.endswith("the backlog of the reader stage grows.")
 
 
+def test_a_steady_backlog_that_would_make_proxies_resend_rules_the_million_out() -> None:
+    text = verdict(rounds(2e6, backlog=Backlog(1.0, 1.0, 1.2)))
+    assert text.endswith("the reader stage lags by up to 1.2 s.")
+
+
 def test_a_stage_at_half_the_scheduled_rate_falls_behind_and_gets_no_higher_limit() -> None:
     samples = [Sample(at_s, finished=5 * at_s) for at_s in range(121)]
     assert backlog_of(samples, 0.1, 300) == Backlog(7.25, 12.25, 14.5)
@@ -55,7 +60,7 @@ def test_a_route_carries_a_ninth_of_the_traffic_of_all_groups() -> None:
 @pytest.mark.nightly
 async def test_every_stage_of_a_small_group_finishes_its_share(tmp_path: Path) -> None:
     measured = [await measure_round(Load(SMALL, 20), tmp_path)]
-    assert len(list(stage_rows(measured))) == 9
+    assert len(list(stage_rows(measured))) == 10
     assert "TB of journal" in totals(measured)
 
 
@@ -63,13 +68,13 @@ async def test_every_stage_of_a_small_group_finishes_its_share(tmp_path: Path) -
 @pytest.mark.server
 @pytest.mark.slow
 @pytest.mark.nightly
-async def test_played_peers_send_a_writer_no_more_than_real_ones(tmp_path: Path) -> None:
-    """Real ones resend on a busy machine, so only `bench.million.check` bounds the difference."""
+async def test_played_peers_send_a_writer_what_real_ones_do(tmp_path: Path) -> None:
     load = Load(SMALL, 2)
     real = await count_real(load, tmp_path, request_s=0)
     played = await count_played(load, tmp_path, request_s=0)
-    assert played["queued messages"] == 2 * (1 + 2 + 2)  # a batch, credits, acknowledgements
-    assert played["queued bytes"] < 1.01 * real["queued bytes"]
+    assert played["steps, messages"] == 2 * 2 * 2  # requests, peers, credits and acknowledgements
+    for name in ("commands, bytes", "steps, bytes"):
+        assert played[name] == pytest.approx(real[name], rel=0.25)  # a stall causes smaller frames
 
 
 def test_two_releases_are_compared_within_each_round_after_a_warm_up() -> None:
