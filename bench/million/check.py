@@ -117,9 +117,8 @@ async def _open_involved_accounts(group: Group, load: Load) -> None:
 async def _count(
     group: Group, load: Load, request_s: float, pay: Callable[[int], Awaitable[None]]
 ) -> Counter[str]:
-    """Count what the writer's connection receives. Most that is not from its queue is leases."""
+    """Count what the writer's connection receives. The totals include leases and polls."""
     counts = Counter[str]()
-    queued = Counter[str]()
     seen = set[object]()
 
     def note_queued(message: Message) -> None:
@@ -129,7 +128,6 @@ async def _count(
         seen.update(identities)
         for unit, size in (("messages", 1), ("bytes", len(message.data))):
             counts[f"{kind}, {unit}"] += size
-            queued[unit] += size
 
     def delivered() -> Counter[str]:
         (writer,) = (each for each in group.connections() if each["name"].startswith(writer_id))
@@ -146,8 +144,8 @@ async def _count(
         await pay(number)
         await asyncio.sleep(began_s + (number + 1) * request_s - monotonic())
     await tap.flush()
-    for unit, size in (delivered() - before - queued).items():
-        counts[f"others, {unit}"] = size
+    for unit, size in (delivered() - before).items():
+        counts[f"total without repeats, {unit}"] = size - counts[f"{_REPEATS}, {unit}"]
     return counts
 
 
