@@ -91,6 +91,7 @@ class Archive(Struct, frozen=True):
         tried_start = None
         failure = None
         # A cached listing usually finds the part. Only a fresh one can show that there is none.
+        # A listing grows with the history, so a new part is first looked for by its name.
         for refresh in (False, True):
             owners = self._parts(journal, first, refresh=refresh)
             start = max((each for each in owners if each <= first), default=None)
@@ -98,12 +99,18 @@ class Archive(Struct, frozen=True):
                 continue
             tried_start = start
             failure = None
+            may_be_unlisted = not refresh and first > max(owners)
+            if may_be_unlisted and (part := self._part_if_readable(journal, first)):
+                return part
             try:
                 part = self.part(owners[start], start)
             except FatalBrokerError as error:
                 failure = error
                 continue
             wanted = part[first - start :]
+            next_start = start + len(part)
+            if may_be_unlisted and next_start < first:
+                wanted = self._part_if_readable(journal, next_start)[first - next_start :]
             if wanted:
                 return wanted
         if failure:
@@ -215,6 +222,13 @@ class Archive(Struct, frozen=True):
                 parts = self.location.parts(parent.journal, refresh=refresh)
                 owners |= {first: parent.journal for first in parts if first < parent.first_own}
         return owners
+
+    def _part_if_readable(self, journal: str, first: int) -> list[StoredMessage]:
+        """Like `part`, but return no messages if it is missing or corrupt."""
+        try:
+            return _read(self.location, journal, first)
+        except (CorruptFileError, OSError):
+            return []
 
     def part(self, journal: str, first: int) -> list[StoredMessage]:
         """Return a journal's own part. Raise the errors of `messages`, also if it is gone."""

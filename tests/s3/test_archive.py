@@ -90,6 +90,24 @@ async def test_two_writers_truncate_a_journal_and_it_is_still_read_whole(
         assert await broker.stored_message(JOURNAL, 5) == before[4]
 
 
+@pytest.mark.parametrize("offsets", [(0, 2), (1,)], ids=["truncation", "snapshots"])
+def test_following_a_growing_journal_takes_only_one_listing(
+    s3: Seaweed, set_aws: SetAws, archive: Archive, offsets: tuple[int, ...]
+) -> None:
+    requests = list[str]()
+    with relay(s3, requests.append) as endpoint:
+        set_aws(AWS_ENDPOINT_URL=endpoint)
+        follower = in_another_process(archive)
+        listing_count = 0
+        for part in PARTS:
+            archive.store(JOURNAL, part)
+            requests.clear()
+            for offset in offsets:
+                assert follower.messages(JOURNAL, part[offset].sequence) == part[offset:]
+            listing_count += requests.count("list")
+    assert listing_count == 1
+
+
 @every_archive
 def test_a_part_that_another_process_stored_later_is_found(archive: Archive) -> None:
     assert not archive.messages(JOURNAL, 1)
