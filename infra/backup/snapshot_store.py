@@ -49,11 +49,16 @@ _log = logging.getLogger(__name__)
 
 Role = Literal["writer", "reader"]
 
-_HOUR_MS: Final = 3_600_000
+_MINUTE_MS: Final = 60_000
+_HOUR_MS: Final = 60 * _MINUTE_MS
 _DAY_MS: Final = 24 * _HOUR_MS
 _NEWEST_KEPT: Final = 2
-_PERIODS_KEPT: Final = {_HOUR_MS: 24, _DAY_MS: 7}
-"""Length of a period → how many of the latest periods keep their first snapshot."""
+_PERIODS_KEPT: Final = {5 * _MINUTE_MS: 4, _HOUR_MS: 24, _DAY_MS: 7}
+"""Length of a period → how many of the latest periods keep their first snapshot.
+
+A busy journal's newest snapshots last only seconds. A slower download falls back to the first of
+the shortest period, which bounds its replay.
+"""
 _CANDIDATES_MAX: Final = 40
 """Manifests that are read per journal. There are more only if the backup service may not delete."""
 
