@@ -5,9 +5,11 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -126,6 +128,20 @@ async def test_each_cut_is_complete_and_tails_are_deleted_with_their_cuts(
     whole = stored(site.folder).cut
     assert whole.complete_ms == whole.taken_ms - 2_500, "idle partitions don't hold it back"
     assert read_cut(site.folder, whole.timeline, SECRET, [2]) == whole.of([2])
+
+
+async def test_a_restore_has_two_minutes_to_read_a_cut_however_soon_it_is_superseded(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.copiers()
+    service = await site.service(limits=Limits(increments=0))
+    began_ns = time.time_ns()
+    for elapsed_s, oldest in ((0, 1), (5, 1), (10, 1), (124, 1), (125, 2), (500, 5)):
+        monkeypatch.setattr(time, "time_ns", partial(int, began_ns + elapsed_s * 10**9))
+        await site.check_follows(service)
+        await service.prune()
+        for kind in ("cuts", "tails"):
+            assert int(site.files(kind)[0].name[:12]) == oldest
 
 
 @pytest.mark.parametrize("late", range(PARTITIONS))
