@@ -14,7 +14,7 @@ Parts have no MAC. A frame counts only once its chain has reached a trusted one:
 (`is_anchored`), in a sealed cut or manifest, or among a reader's anchors.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -244,7 +244,13 @@ class Archive(Struct, frozen=True):
 
 
 def copy_past(
-    source: Archive, target: Location, journal: str, first_part: int = 1, before: int | None = None
+    source: Archive,
+    target: Location,
+    journal: str,
+    first_part: int = 1,
+    before: int | None = None,
+    *,
+    on_part: Callable[[], None] = lambda: None,
 ) -> int:
     """Copy a journal's lineage and the parts that `target` lacks, inherited ones first.
 
@@ -262,6 +268,7 @@ def copy_past(
             messages = source.messages(owner, first)
             target.prepare(owner, 1)
             _store(target, owner, messages)
+            on_part()
             byte_count += sum(len(each.data) for each in messages)
     return byte_count
 

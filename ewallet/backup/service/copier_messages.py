@@ -14,6 +14,7 @@ sessions of all copiers and opens new ones.
 
 A step may take hours, as in a first copy. So a copier responds within `LONG_POLL_S` even if it is
 not done, and the service repeats the request. All messages are MessagePack.
+A step that makes no progress for two minutes fails.
 """
 
 from typing import Final

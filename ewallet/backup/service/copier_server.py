@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +39,8 @@ _log = logging.getLogger(__name__)
 _QUEUE: Final = "copiers"
 _EXPIRY_S: Final = 120.0
 """A session ends after one to two such intervals without a request. Its service may have died."""
+_STALL_S: Final = 120.0
+"""A step fails after this long without progress, because all other copiers are waiting for it."""
 _SESSIONS_MAX: Final = 8
 """Each keeps a part of every journal in memory, and a crashing service leaves many behind."""
 
@@ -52,6 +55,7 @@ class _Session:
     step: asyncio.Task[CopierResponse] | None = None
     """Carries out the request with that sequence."""
     used_s: float = 0.0
+    progressed_s: float = 0.0
     snapshot_failures: int = 0
     """The process's count of them when this session began, or last reported it."""
 
@@ -120,17 +124,29 @@ class CopierServer:
         session.used_s = self._clock()
         if session.step is None or request.sequence > session.sequence:
             session.sequence = request.sequence
+            self._note_progress(session)
             session.step = asyncio.create_task(self._take(session, request))
         step = session.step
         await asyncio.wait([step], timeout=LONG_POLL_S)
         if not step.done():
-            return CopierResponse(self._id, is_done=False)
+            return await self._unfinished(session, request.session)
         if step.cancelled():
             return ended
         if error := step.exception():
             await self._close(request.session)
             return self._failure(error)
         return step.result()
+
+    async def _unfinished(self, session: _Session, session_id: str) -> CopierResponse:
+        """Ask the service to keep waiting, or end a session whose step hangs."""
+        if self._clock() - session.progressed_s < _STALL_S:
+            return CopierResponse(self._id, is_done=False)
+        await self._close(session_id)
+        stall = f"it has copied nothing for {_STALL_S:.0f} s. Check its storage and NATS"
+        return self._failure(FatalError(stall))
+
+    def _note_progress(self, session: _Session) -> None:
+        session.progressed_s = self._clock()
 
     def _failure(self, error: BaseException) -> CopierResponse:
         reason = str(error) or repr(error)
@@ -170,6 +186,7 @@ class CopierServer:
             self._data_dir,
             secret=self._secret,
             concurrent_parts=self._limits.concurrent_parts,
+            on_progress=partial(self._note_progress, session),
         )
         session.copier = await session.stack.enter_async_context(opening)
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ from infra.backup.archive import Archive
 from infra.backup.cut_counter import CutCounter
 from infra.backup.inventory import Inventory
 from infra.backup.locations import Folder
-from infra.broker.port import Extent
+from infra.broker.port import Consumer, Extent, StoredMessage
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.backup_world import (
@@ -101,8 +101,12 @@ class Site:
 
 
 @pytest.fixture
-async def site(tmp_path: Path) -> AsyncIterator[Site]:
-    world = Services(tmp_path / "services")
+async def world(tmp_path: Path) -> Services:
+    return Services(tmp_path / "services")
+
+
+@pytest.fixture
+async def site(world: Services, tmp_path: Path) -> AsyncIterator[Site]:
     world.server.generation = 1  # the timeline
     wallet = await GrowingWallet.on(world.connect())
     async with AsyncExitStack() as stack:
@@ -228,31 +232,64 @@ async def test_a_dead_copier_is_named_in_the_status_while_the_others_store_their
     assert await service.copiers.describe_delay(b"") is None
 
 
-async def test_a_slow_copier_is_named_and_awaited(
+async def test_a_slow_copier_is_named_and_awaited_as_long_as_it_makes_progress(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    consume = site.wallet.broker.consume
+
+    @dataclass
+    class SlowConsumer:
+        consumer: Consumer
+
+        async def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
+            async for messages in self.consumer:
+                for message in messages:
+                    await asyncio.sleep(50)
+                    yield [message]
+
+        async def close(self) -> None:
+            await self.consumer.close()
+
+    async def slow_consume(stream: str, **options: Any) -> Consumer | SlowConsumer:
+        consumer = await consume(stream, **options)
+        return SlowConsumer(consumer) if stream == "EVT_2" else consumer
+
     await site.copiers()
     service = await site.service()
-    await site.check_follows(service)
-    extent = site.wallet.broker.extent
-    is_cured = asyncio.Event()
-
-    async def stalled_extent(stream: str) -> Extent:
-        if stream == "EVT_2":
-            await is_cured.wait()
-        return await extent(stream)
-
-    await site.wallet.grow()
-    monkeypatch.setattr(site.wallet.broker, "extent", stalled_extent)
+    await site.wallet.grow(60)
+    monkeypatch.setattr(site.wallet.broker, "consume", slow_consume)
     advancing = asyncio.create_task(service.advance())
     await asyncio.sleep(600)
     assert service.copiers
     delay = await service.copiers.describe_delay(b"")
     assert delay
     assert delay.startswith(b"Copier 1 (partitions 1-2) is slow")
-    is_cured.set()
     assert await advancing
     assert await backed_up(site.folder) == site.wallet.count
+
+
+async def test_a_copier_that_hangs_lets_the_others_store_parts_and_a_standby_take_over(
+    site: Site, world: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    broker = world.connect()
+    hanging = CopierServer(broker, site.folder, SECRET, limits=SMALL)
+    await site.stack.enter_async_context(running(hanging.run(1)))
+    await site.copier(0)
+    service = await site.service()
+    await site.check_follows(service)
+    monkeypatch.setattr(broker, "extent", lambda _stream: asyncio.Event().wait())
+    for _ in range(2):  # it hangs while reading, and then while opening the next session
+        before = {*site.folder.path.glob("EVT_0-*/*")}
+        await site.wallet.grow(50)
+        with pytest.raises(CopierError, match=r"^Copier 1 .* has copied nothing for 120 s"):
+            await asyncio.wait_for(service.advance(), 600)
+        assert {*site.folder.path.glob("EVT_0-*/*")} > before
+    await site.copier(1)
+    for _ in range(40):  # NATS gives each new session to either process
+        with suppress(CopierError):
+            await service.advance()
+            break
+    await site.check_follows(service)
 
 
 @pytest.mark.parametrize("wrong", ["location", "secret"])
