@@ -57,6 +57,8 @@ class RemoteCopier:
         self._title = f"Copier {number} (partitions {format_ranges(served)})"
         self._shared_subject = copier_subject(copy_id, number)
         self._subject = self._shared_subject
+        self._responder = self._shared_subject
+        """The subject of the process that responded last, even if it has failed since."""
         self._sequence = 0
         self._last_request = b""
         self._clock = asyncio.get_running_loop().time
@@ -77,10 +79,11 @@ class RemoteCopier:
                     continue
                 self.fail("doesn't respond. Start it, or read its log")
                 return None
+            self._responder = copier_process_subject(response.process)
             if response.error:
                 self.fail(f"has failed: {response.error}")
                 return None
-            self._subject = copier_process_subject(response.process)
+            self._subject = self._responder
             if response.is_done:
                 return response
             slow = f"{self._title} is slow. Unless it is catching up, check its CPU and storage."
@@ -102,7 +105,7 @@ class RemoteCopier:
         """End a session, if the copier can be reached."""
         request = msgpack.encode(CopierRequest(session, self._sequence + 1, Close()))
         with suppress(BrokerError):
-            await self._broker.request(self._subject, request, timeout_s=LONG_POLL_S)
+            await self._broker.request(self._responder, request, timeout_s=LONG_POLL_S)
 
 
 class GroupCopiers:

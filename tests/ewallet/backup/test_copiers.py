@@ -285,7 +285,7 @@ async def test_a_copier_that_hangs_lets_the_others_store_parts_and_a_standby_tak
             await asyncio.wait_for(service.advance(), 600)
         assert {*site.folder.path.glob("EVT_0-*/*")} > before
     await site.copier(1)
-    for _ in range(40):  # NATS gives each new session to either process
+    for _ in range(3):  # NATS gives each new session to either process
         with suppress(CopierError):
             await service.advance()
             break
