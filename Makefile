@@ -284,7 +284,7 @@ aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a l
 	$(BIN)/python -m bench.document
 
 .PHONY: million
-million: $(DEV)       ## what a million transfers a second would take
+million: $(DEV)       ## each stage of one group, under its share of a million transfers a second
 	$(BIN)/python -m bench.million
 	$(BIN)/python -m bench.million.check
 	$(BIN)/python -m bench.document

@@ -67,6 +67,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
         "passwords": {"existingSecret": "mine"},
         "backup": {"existingSecret": "mine"},
     },
+    "million": yaml.safe_load((CHART.parent / "million.yaml").read_text()),
     "trial": {"auth": {"enabled": False}, "spread": {"nodes": "preferred"}},
     "restore": {
         "run": "nats",
