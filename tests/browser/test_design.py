@@ -56,6 +56,7 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
         expect(page.locator("main")).to_contain_text(text)
         for folded in page.locator("details.card > summary").all():
             folded.click()
+        page.evaluate("scrollTo(0, 0)")  # the clicks may scroll a button half under the header
         check_view(page, size["width"], f"{scheme} {size} {address}")
     page.get_by_role("link", name="Accounts").click()
     page.get_by_role("button", name="Open an account").click()
