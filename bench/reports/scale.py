@@ -88,7 +88,8 @@ CAPACITY_HEAD: Final = (
     "*disk MB/s*",
 )
 """Computed columns are in italics."""
-_TRANSFER_WORKLOADS: Final = (Workload.BATCHES, Workload.COALESCED, Workload.SINGLES)
+_TRANSFER_WORKLOADS: Final = (Workload.COALESCED, Workload.SINGLES)
+"""`bench.million` measures what batches need."""
 _REPLICAS: Final = 3
 _PAIR: Final = 2
 """A partition has a leader and a standby, and two readers."""

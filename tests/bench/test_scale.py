@@ -32,10 +32,10 @@ def test_each_number_of_groups_is_compared_with_the_one_before() -> None:
 def test_a_million_transfers_a_second_need_each_measured_cost_times_its_copies() -> None:
     cpu_us = {"proxy": 1.0, "nats-server": 2.0, "writer": 3.0, "reader": 4.0}
     network = {"http": 100.0, "proxy sent": 10.0, "writer sent": 20.0, "reader received": 20.0}
-    batches = Cost("batches-1", 500, cpu_us, {}, network, {"nats-server": 50, "reader": 5})
-    assert capacity_rows([batches]) == [("batches-1", "21", "250", "160")]
-    names = ["coalesced-8-in-4", "batches-4", "batches-16", "reads-1", "singles-1"]
-    rows = capacity_rows([replace(batches, case=name) for name in names])
+    singles = Cost("singles-1", 500, cpu_us, {}, network, {"nats-server": 50, "reader": 5})
+    assert capacity_rows([singles]) == [("singles-1", "21", "250", "160")]
+    names = ["coalesced-8-in-4", "singles-4", "singles-16", "batches-1", "reads-1", "singles-1"]
+    rows = capacity_rows([replace(singles, case=name) for name in names])
     assert [row[0] for row in rows] == ["coalesced-8-in-4", "singles-1"]
 
 
