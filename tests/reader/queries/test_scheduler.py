@@ -118,10 +118,13 @@ async def test_a_result_does_not_wait_for_a_backlog_of_queries(tmp_path: Path) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("query", [EntriesQuery("idle-0", 1), TransferQuery("idle-0", "t1")])
+@pytest.mark.parametrize(
+    "query", [EntriesQuery("idle-0", 1, order="asc"), TransferQuery("idle-0", "t1")]
+)
 async def test_a_turn_is_short_if_searches_must_visit_many_batches(
     tmp_path: Path, query: Query
 ) -> None:
+    """A page of the newest entries is no such search, because it skips other accounts' batches."""
     callers = ["ann"] * 100 + ["bob"]
     async with (
         after_batches(tmp_path) as broker,
