@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 
 from bench.million.backup import Backup
-from bench.million.group import Group, new_group
+from bench.million.group import STORE_SUBJECT, Group, new_group
 from bench.million.load import CALLER, OVERDRAFT_MINOR, PARTITION, Load
 from bench.million.pace import Feed, Gauge, measure, until
 from bench.million.peers import poll_status, renew_leases
@@ -39,8 +39,9 @@ from infra.broker.port import Broker
 class _Leader:
     """Appends a recorded journal, one frame at a time."""
 
-    def __init__(self, broker: Broker, journal: Journal) -> None:
+    def __init__(self, broker: Broker, journal: Journal, subject: str = "") -> None:
         self._broker = broker
+        self._subject = subject or subjects.journal_subject(PARTITION)
         self._journal = journal
         self.stream_sequence = 0
         self.feed = Feed(self.send, len(journal.by_request))
@@ -56,10 +57,9 @@ class _Leader:
         return lambda: self._journal.requests_until(stream_sequence())
 
     async def _append(self, frames: list[bytes]) -> None:
-        subject = subjects.journal_subject(PARTITION)
         for frame in frames:
             last = self.stream_sequence
-            stored = await self._broker.append(subject, frame, expected_last_sequence=last)
+            stored = await self._broker.append(self._subject, frame, expected_last_sequence=last)
             self.stream_sequence = await stored
 
 
@@ -73,8 +73,9 @@ async def measure_replicas(load: Load, folder: Path | None, journal: Journal) ->
 
 
 async def measure_standby(load: Load, folder: Path | None, journal: Journal) -> list[Stage]:
-    async with new_group(load.plan, folder) as group:
-        leader = _Leader(await group.wallet(), journal)
+    """Measure a standby. Its appends lead nowhere, so a late renewal can't let it take over."""
+    async with new_group(load.plan, folder, diverts_appends=True) as group:
+        leader = _Leader(await group.wallet(), journal, STORE_SUBJECT)
         await leader.open_accounts()
         leaders = range(load.plan.groups)
         renew_leases(group, await group.client(WALLET), leaders=leaders, standbys=load.peers)
