@@ -2,7 +2,7 @@
 
 Each case gets a fresh wallet of four partitions, whose accounts have no overdraft:
 
-  ample funds   payers and payees are uniformly random, and no account can run short
+  well funded   payers and payees are uniformly random, and no account can run short
   hot, short    ten accounts take part in 63 % of the payments, and every account starts with
                 the least money with which all payments succeed in their order
 
@@ -34,7 +34,7 @@ from bench.settings import BenchError, Settings, read_settings, take_no_argument
 
 DEFAULTS: Final = Settings(rounds=2, transfers=200_000)
 _PARTITIONS: Final = 4
-_AMPLE_MINOR: Final = 10**9
+_FUNDS_MINOR: Final = 10**9
 
 
 def main() -> int:
@@ -73,9 +73,9 @@ def _run(settings: Settings) -> None:
 
 def _measure(settings: Settings, seed: int, *, is_hot: bool) -> Cost:
     """Measure one case. Raise BenchError if a transfer is rejected, or a balance is wrong."""
-    case = "hot, short" if is_hot else "ample funds"
+    case = "hot, short" if is_hot else "well funded"
     ids = accounts.account_ids(settings.accounts)
-    funds_minor = [_AMPLE_MINOR] * len(ids)
+    funds_minor = [_FUNDS_MINOR] * len(ids)
     if is_hot:
         batches = hot_payments(len(ids), BATCH_TRANSFERS, seed)
         batch_count = math.ceil(settings.transfers / BATCH_TRANSFERS)

@@ -149,7 +149,7 @@ def send_commands(proxies: Client, partition: int, frame: bytes) -> None:
 
 
 def open_accounts(proxies: Client, partition: int, account_ids: Sequence[str]) -> None:
-    """Queue the commands that open a partition's accounts, with ample funds."""
+    """Queue the commands that open a partition's accounts, with a large overdraft limit."""
     for start in range(0, len(account_ids), COMMAND_FRAME_COMMANDS_MAX):
         commands: list[Command] = [
             OpenAccount(each, CURRENCY, OVERDRAFT_MINOR, caller=CALLER)

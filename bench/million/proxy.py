@@ -109,7 +109,7 @@ async def measure_proxy(load: Load, folder: Path | None, results_per_batch: floa
 
 
 class _Partitions:
-    """Reports ample funds, and completes every batch in steps, as its credits are settled."""
+    """Reports sufficient funds, and completes every batch in steps, as its credits are settled."""
 
     def __init__(self, client: Client, count: int, results_per_batch: int) -> None:
         self._client = client
@@ -159,8 +159,8 @@ class _Partitions:
             query = decode_query(encoded)
             if isinstance(query, FundsQuery):
                 count = query.account_ids.count(" ") + 1
-                ample = np.full(count, OVERDRAFT_MINOR, FUNDS_DTYPE).tobytes()
-                funds = FundsResponse(ample, ample, ample, is_visible=b"\1" * count)
+                bounds = np.full(count, OVERDRAFT_MINOR, FUNDS_DTYPE).tobytes()
+                funds = FundsResponse(bounds, bounds, bounds, is_visible=b"\1" * count)
                 (response,) = response_frames([(number, encode_response(funds))])
                 self._client.send(frame.reply_to, response)
 

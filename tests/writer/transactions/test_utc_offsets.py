@@ -22,7 +22,7 @@ HOUR_MS = 3_600_000
 
 
 class Trip:
-    """Ann may spend 10 in each period. She has ample funds."""
+    """Ann may spend 10 in each period. She has sufficient funds."""
 
     def __init__(self, per: Period, start: str, partition_count: int = 4) -> None:
         self.per = per
