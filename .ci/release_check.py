@@ -8,6 +8,7 @@ missing, runs none, and exits with 2.
 """
 
 import argparse
+import os
 import shlex
 import shutil
 import subprocess
@@ -37,6 +38,8 @@ _END: Final = f"<!-- end of {VERSION} -->\n"
 _PASSED: Final = "passed"
 _FAILED: Final = "**failed**"
 _UNFINISHED: Final = "**unfinished**"
+_OUTDATED: Final = "**outdated**"
+"""It passed, but its subject has changed since."""
 _NOT_RUN: Final = "not run: "
 """The beginning of an outcome, which the reason follows."""
 _DUE: Final = f"{_NOT_RUN}**still due**"
@@ -58,7 +61,7 @@ class Check(NamedTuple):
     command: str
     needs: tuple[Prerequisite, ...] = ()
     subject: tuple[str, ...] = ()
-    """Git pathspecs. If there are any, `command` runs only after a change to them."""
+    """Git pathspecs of the product. If there are any, `command` runs only after they change."""
     short_command: str = ""
     """Runs instead if the subject is unchanged."""
     after_failed: str = ""
@@ -83,11 +86,12 @@ _HOSTS: Final = (
     *_FIREWALL,
     prerequisites.images,
     prerequisites.loop_device,
+    prerequisites.disk_throttling,
     installed("mkfs.ext4", "e2fsprogs"),
 )
-_DELAY: Final = (prerequisites.bridge_firewall, installed("sysctl", "procps"))
+_DELAY: Final = (prerequisites.packet_delay, installed("sysctl", "procps"))
 _PHASES: Final = {
-    "nightly": (_CURL,),
+    "nightly": (_CURL, prerequisites.previous_release),
     "browser": (prerequisites.chromium, fetched("nginx")),
     "s3": (_S3,),
     "nginx": (fetched("nginx"),),
@@ -106,13 +110,13 @@ _PHASES: Final = {
 }
 """The phases of `.ci/run` beyond the gate, with what they need."""
 
-_NATS_SERVER: Final = ("Dockerfile", "ewallet/nats/configuration.py")
-"""Its release and its settings."""
+_NATS_SERVER: Final = ("Dockerfile", "ewallet/nats", "ewallet/watchdog")
+"""Its release, its settings and its supervision."""
 _FAILOVER: Final = (
     *_NATS_SERVER,
-    "ewallet/watchdog",
     "infra/broker/nats",
     "infra/runtime/connection.py",
+    "writer/core/fencing.py",
     "writer/leadership",
     "writer/service/leader.py",
     "writer/service/partition_writer.py",
@@ -124,18 +128,32 @@ _READS: Final = (
     "reader/queries/read_index.py",
     "writer/service/read_lease.py",
 )
-_COMMITS: Final = ("infra/broker/nats/appends.py", "writer/service/group_commit.py")
-_PARTITIONING: Final = (
+_COMMITS: Final = ("infra/broker/nats", "writer/service/group_commit.py")
+_BATCHES: Final = (
+    *_COMMITS,
+    "contracts/messages",
     "contracts/slot_map.py",
     "proxy/gateway/batches",
-    "writer/core/batches.py",
-    "writer/core/credit_ranges.py",
-    "writer/core/outbox",
-    "writer/service/steps.py",
+    "proxy/requests",
+    "reader/core",
+    "reader/service",
+    "writer/core",
+    "writer/service",
 )
+_STORAGE: Final = ("ewallet/backup", "infra/backup", "infra/storage")
 
 CHECKS: Final = {
-    "gate": Check(".ci/run", (prerequisites.phase_images, *_NODE, _CURL, fetched("nginx"))),
+    "gate": Check(
+        ".ci/run",
+        (
+            *_FIREWALL,
+            *_NODE,
+            _CURL,
+            fetched("nginx"),
+            prerequisites.phase_images,
+            prerequisites.postgresql,
+        ),
+    ),
     **{phase: Check(f".ci/run {phase}", needs) for phase, needs in _PHASES.items()},
     "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
     "availability": Check(
@@ -164,8 +182,12 @@ CHECKS: Final = {
     "kubernetes": Check(
         "make k8s",
         (prerequisites.images, prerequisites.previous_release, _S3, fetched("helm"), kubernetes),
-        # Every release changes the version in Chart.yaml.
-        subject=(*_NATS_SERVER, "deploy/helm", ":!deploy/helm/ewallet/Chart.yaml"),
+        subject=(
+            *_NATS_SERVER,
+            "infra/runtime/cluster_version.py",
+            "deploy/helm",
+            ":!deploy/helm/ewallet/Chart.yaml",  # every release changes its version
+        ),
     ),
     "cost": Check("make cost", (fetched("valgrind"),)),
     "bench": Check("make bench", (_WRK, prerequisites.postgresql)),
@@ -179,43 +201,24 @@ CHECKS: Final = {
             prerequisites.perf,
             prerequisites.previous_release,
         ),
-        subject=(
-            *_NATS_SERVER,
-            *_COMMITS,
-            *_READS,
-            "infra/broker/nats/nearest.py",
-            "bench/cluster.py",
-            "bench/zones.py",
-        ),
+        subject=(*_NATS_SERVER, *_COMMITS, *_READS),
     ),
-    "scale": Check(
-        "make scale", (_WRK, prerequisites.cpu_quotas), subject=(*_PARTITIONING, "bench/scale.py")
-    ),
+    "scale": Check("make scale", (_WRK, prerequisites.cpu_quotas), subject=_BATCHES),
     "aged": Check(
         "make aged",
+        (prerequisites.disk_space,),
         subject=(
+            *_STORAGE,
             "ewallet/audit",
+            "ewallet/history",
             "ewallet/restore",
-            "infra/backup",
             "infra/recovery",
-            "infra/storage",
-            "reader/core",
-            "reader/queries",
-            "bench/history.py",
-            "bench/recovery.py",
+            "reader",
+            "writer/core/snapshot.py",
+            "writer/service/snapshots.py",
         ),
     ),
-    "million": Check(
-        "make million",
-        subject=(
-            *_COMMITS,
-            *_PARTITIONING,
-            "ewallet/backup/service",
-            "reader/core",
-            "reader/service",
-            "bench/million*",
-        ),
-    ),
+    "million": Check("make million", (prerequisites.disk_space,), subject=(*_BATCHES, *_STORAGE)),
 }
 
 
@@ -231,7 +234,7 @@ def main(arguments: list[str], checks: dict[str, Check], previous: str) -> int:
     if unknown := set(options.checks) - set(checks):
         parser.error(f"there is no check {min(unknown)}")
     results = _results(checks, previous)
-    names = options.checks or [name for name in checks if _is_due(checks[name], results[name])]
+    names = options.checks or [name for name in checks if _is_due(results[name])]
     for name, check in checks.items():
         plan = f"to run: {_command(check, previous)}" if name in names else results[name].outcome
         print(f"{name:13} {plan.replace('*', '')}")
@@ -248,10 +251,8 @@ def main(arguments: list[str], checks: dict[str, Check], previous: str) -> int:
     return 1 if failed else 0
 
 
-def _is_due(check: Check, result: Result) -> bool:
-    if result.outcome == _PASSED:
-        return _has_changed(check.subject, result.commit)
-    return not _is_exempt(result)
+def _is_due(result: Result) -> bool:
+    return result.outcome != _PASSED and not _is_exempt(result)
 
 
 def _is_exempt(result: Result) -> bool:
@@ -301,7 +302,11 @@ def _run(name: str, checks: dict[str, Check], previous: str) -> str:
     _record(_results(checks, previous) | {name: result})  # stands if this process is killed
     with log.open("w") as output:
         status = subprocess.call(
-            shlex.split(command), stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT
+            shlex.split(command),
+            env={key: value for key, value in os.environ.items() if not _alters_checks(key)},
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
         )
     outcome = _PASSED if status == 0 else _FAILED
     minutes = (time.time() - began_unix_s) / 60
@@ -311,6 +316,13 @@ def _run(name: str, checks: dict[str, Check], previous: str) -> str:
     if status != 0:
         _keep_logs(name, log, began_unix_s)
     return outcome
+
+
+def _alters_checks(variable: str) -> bool:
+    """Tell whether an inherited variable could shorten a check or hide its failure."""
+    if variable.startswith("BENCH_"):
+        return variable not in {"BENCH_FOLDER", "BENCH_RESULTS"}
+    return variable in {"MAKEFLAGS", "OPTIONS", "PYTEST_ADDOPTS"}
 
 
 def _keep_logs(name: str, log: Path, began_unix_s: float) -> None:
@@ -341,7 +353,13 @@ def _results(checks: dict[str, Check], previous: str) -> dict[str, Result]:
         match [cell.strip(" `") for cell in line.strip("|").split("|")]:
             case [name, command, outcome, *cells] if not outcome.startswith(_NOT_RUN):
                 runs[name] = Result(command, outcome, *cells)
-    return {name: runs.get(name) or _not_run(check, previous) for name, check in checks.items()}
+    results = {}
+    for name, check in checks.items():
+        result = runs.get(name) or _not_run(check, previous)
+        if result.outcome == _PASSED and _has_changed(check.subject, result.commit):
+            result = result._replace(outcome=_OUTDATED)
+        results[name] = result
+    return results
 
 
 def _not_run(check: Check, previous: str) -> Result:

@@ -67,7 +67,7 @@ class Release:
 def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Release:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
-    for inherited in ("MAKEFLAGS", "OPTIONS", "GIT_DIR", "GIT_INDEX_FILE"):
+    for inherited in ("GIT_DIR", "GIT_INDEX_FILE"):
         monkeypatch.delenv(inherited, raising=False)
     return Release()
 
@@ -99,6 +99,23 @@ def test_a_check_runs_in_full_once_after_each_change_to_its_subject(
         commit({path: text})
         assert release.check() == (0, [call])
         assert release.check() == (0, [])
+
+
+def test_a_pass_no_longer_counts_once_its_subject_has_changed(release: Release) -> None:
+    release.check()
+    commit({"writer/leadership/election.py": "a late fix"})
+    release.check("cost")
+    assert "**Only 2 of the 3 required checks passed.** Outdated: `liveness`." in page()
+    assert release.check() == (0, ["liveness --delay-ms 2"])
+
+
+def test_the_callers_variables_neither_shorten_a_check_nor_hide_its_failure(
+    release: Release, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OPTIONS", "mix")
+    monkeypatch.setenv("MAKEFLAGS", "--ignore-errors")
+    Path("cost.fails").touch()
+    assert release.check("cost") == (1, ["cost"])
 
 
 def test_a_pass_with_uncommitted_changes_does_not_vouch_for_a_subject(release: Release) -> None:

@@ -8,21 +8,24 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 from bench.peers.postgresql import find_binaries
+from bench.rig.delay import delayed
 from bench.rig.fsyncs import require_perf
 from bench.rig.quota import new_quota
-from bench.settings import BenchError
+from bench.settings import BenchError, read_settings
 from tests.e2e.cluster import BUILD_S_MAX, PYTHON_IMAGE, REPOSITORY, missing_for_docker
 from tests.support.previous_release import PREVIOUS_COMMIT
 
 Prerequisite = Callable[[], Iterator[str]]
 
 _SHOWN_LENGTH_MAX: Final = 600
+_FREE_GB_MIN: Final = 20
 
 
 def failure_of(*command: str | Path) -> str | None:
@@ -99,7 +102,29 @@ def loop_device() -> Iterator[str]:
         yield f"No loop device is available. As root, run `modprobe loop`. ({failure})"
 
 
-def bridge_firewall() -> Iterator[str]:
+def disk_space() -> Iterator[str]:
+    chosen = read_settings().folder
+    for folder in [chosen] if chosen else [REPOSITORY, Path(tempfile.gettempdir())]:
+        folder.mkdir(parents=True, exist_ok=True)
+        if shutil.disk_usage(folder).free < _FREE_GB_MIN * 10**9:
+            yield f"{folder} has less than {_FREE_GB_MIN} GB free. Make room, or set BENCH_FOLDER."
+
+
+def disk_throttling() -> Iterator[str]:
+    cgroups = Path("/sys/fs/cgroup")
+    has_version_1 = (cgroups / "blkio" / "blkio.throttle.write_iops_device").exists()
+    controllers = cgroups / "cgroup.controllers"
+    has_version_2 = controllers.exists() and "io" in controllers.read_text().split()
+    if not (has_version_1 or has_version_2):
+        yield "Disks can't be slowed down. Enable the cgroup controller `io` or `blkio`."
+
+
+def packet_delay() -> Iterator[str]:
+    try:
+        with delayed(["OUTPUT -o lo -p udp --dport 9"], delay_s=0.001):  # the discard port
+            pass
+    except (OSError, RuntimeError, subprocess.CalledProcessError) as error:
+        yield f"Packets can't be delayed. As root, run `modprobe nfnetlink_queue`. ({error})"
     setting = "net.bridge.bridge-nf-call-iptables"
     path = Path("/proc/sys", *setting.split("."))
     if not path.exists() or path.read_text().strip() != "1":
