@@ -14,6 +14,7 @@ machine can reach. These variables adapt it to that cluster; `{}` stands for the
 import base64
 import json
 import os
+import re
 import secrets
 import socket
 import subprocess
@@ -53,6 +54,10 @@ _VALUES: Final[dict[str, Any]] = {
     "nats": {**SMALL, "tls": {"existingSecret": "tls"}},
 }
 _SCOPES: Final = ("read", "transfer", "open", "issue", "monitor")
+_SCRAPE: Final = (
+    "from urllib.request import urlopen;"
+    " print(urlopen('http://localhost:9465/metrics').read().decode())"
+)
 
 
 class Cluster:
@@ -148,10 +153,28 @@ class Cluster:
         count = sum(each["spec"]["replicas"] for each in workloads)
         self._await(lambda pods: len(pods) == count and all(map(_is_ready, pods)))
 
-    def ewallet(self, *arguments: str) -> str:
+    def ewallet(self, *arguments: str, stdin: str = "") -> str:
         """Run a command in a ready writer's pod, and return its output. It must exit with 0."""
         writer = min(pod["metadata"]["name"] for pod in self._pods("writer") if _is_ready(pod))
-        return self.kubectl("exec", writer, "--", "ewallet", *arguments)
+        return self.kubectl("exec", "--stdin", writer, "--", "ewallet", *arguments, stdin=stdin)
+
+    def await_backup(self) -> None:
+        """Wait until the continuous backup has all that was acknowledged before this call."""
+
+        def complete_until_s() -> float:
+            asked_s = time.monotonic()
+            metrics = self.kubectl("exec", "wallet-backup-0", "--", "python", "-c", _SCRAPE)
+            (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
+            return asked_s - float(lag_s)
+
+        called_s = time.monotonic()
+        until(complete_until_s, lambda at_s: at_s > called_s)
+
+    def verify_backup(self) -> None:
+        """Verify that the backup in the bucket has all history until now."""
+        checkpoint = self.ewallet("checkpoint")
+        self.await_backup()
+        self.ewallet("verify", "--backup", LOCATION, "--checkpoint=/dev/stdin", stdin=checkpoint)
 
     def pod_ids(self) -> set[str]:
         return {pod["metadata"]["uid"] for pod in self._get("pods")["items"]}
@@ -213,8 +236,8 @@ class Cluster:
 
     # --- commands ---
 
-    def kubectl(self, *arguments: str) -> str:
-        return _run("kubectl", "--namespace", self.namespace, *arguments)
+    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+        return _run("kubectl", "--namespace", self.namespace, *arguments, stdin=stdin)
 
     def _pods(self, component: str) -> list[Any]:
         selector = f"--selector=app.kubernetes.io/component={component}"

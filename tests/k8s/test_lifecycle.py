@@ -6,10 +6,8 @@ the balances and statements of all earlier loads too.
 
 import asyncio
 import re
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import Final
 
 import pytest
 
@@ -17,15 +15,9 @@ from contracts.slot_map import SlotMap
 from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from tests.k8s.clients import Clients
 from tests.k8s.cluster import LOCATION, SMALL, Cluster, new_cluster
-from tests.support.polling import until
 from tests.support.previous_release import extract_previous_release
 
 pytestmark = pytest.mark.external
-
-SCRAPE: Final = (
-    "from urllib.request import urlopen;"
-    " print(urlopen('http://localhost:9465/metrics').read().decode())"
-)
 
 
 @pytest.fixture(scope="module")
@@ -36,19 +28,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.build(extract_previous_release(folder("previous")), "-previous")
         cluster.install()
         yield cluster
-
-
-def await_backup(cluster: Cluster) -> None:
-    """Wait until the continuous backup has all that was acknowledged before this call."""
-
-    def complete_until_s() -> float:
-        asked_s = time.monotonic()
-        metrics = cluster.kubectl("exec", "wallet-backup-0", "--", "python", "-c", SCRAPE)
-        (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
-        return asked_s - float(lag_s)
-
-    called_s = time.monotonic()
-    until(complete_until_s, lambda at_s: at_s > called_s)
 
 
 def check_started_from_snapshots(cluster: Cluster) -> None:
@@ -107,7 +86,7 @@ async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(
 ) -> None:
     cluster.secrets["wallet-backup"] = cluster.secret("wallet-backup")
     cluster.values["backup"]["existingSecret"] = "wallet-backup"
-    await_backup(cluster)
+    cluster.await_backup()
     cluster.restore(LOCATION, "--supersede")
     check_started_from_snapshots(cluster)
     cluster.create_key()

@@ -98,3 +98,22 @@ async def test_transfers_go_on_while_a_node_is_cut_off(cluster: Cluster, clients
         await asyncio.to_thread(cluster.await_ready)
         await work.settle()
     assert not retried.errors
+
+
+def test_the_copiers_backup_is_complete_after_those_faults(cluster: Cluster) -> None:
+    cluster.verify_backup()
+
+
+async def test_the_wallet_works_after_its_passwords_are_rotated_as_the_runbook_says(
+    cluster: Cluster, clients: Clients
+) -> None:
+    passwords = set(cluster.secret("wallet-passwords").values())
+    cluster.upgrade("run=nothing")
+    cluster.kubectl("delete", "secret", "wallet-passwords")
+    cluster.upgrade("proxy.replicas=0")
+    cluster.create_key()
+    cluster.upgrade()
+    assert passwords.isdisjoint(cluster.secret("wallet-passwords").values())
+    async with clients.at_work():
+        pass
+    cluster.verify_backup()
