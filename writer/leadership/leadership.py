@@ -18,9 +18,11 @@ class Leadership:
         self.on_withdrawn: Callable[[], None] | None = None
         """Callback that stops the leader. None while this process is not leading."""
         self.is_new = True
-        """Whether this process is replaying the journal or has only just caught up. If so, other
-        writers are preferred for all partitions.
+        """Whether this process may lag behind the journal, or has only just caught up. If so,
+        other writers are preferred for all partitions.
         """
+        self.had_outage = asyncio.Event()
+        """Set when an outage ends, to make the standby check that it has caught up."""
         self.is_ready = False
         """Whether this process could take over the partition immediately."""
         self.settled = asyncio.Event()
@@ -53,6 +55,12 @@ class Leadership:
         self.is_ready = is_ready
         self.is_new = is_new
         self._changed()
+
+    def note_outage(self) -> None:
+        """Make a standby new again, because it may have missed frames during an outage."""
+        if self.is_ready:
+            self.is_new = True
+            self.had_outage.set()
 
     def use(self) -> bool:
         """Start acting as the leader. Return False if leadership has been withdrawn."""

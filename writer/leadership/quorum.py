@@ -56,14 +56,22 @@ class QuorumProbe:
             self.is_first_writer = True
         self._skew.compare(sent, message.at_ns // 1_000_000)
 
-    async def run(self, on_stored: Callable[[], None]) -> None:
-        """Probe until cancelled, with one write in flight at a time. Report each success."""
+    async def run(self, on_stored: Callable[[], None], on_regained: Callable[[], None]) -> None:
+        """Probe until cancelled, with one write in flight at a time.
+
+        Each success calls `on_stored`. The first one, and the first after an outage that outlasted
+        an election, also call `on_regained`.
+        """
         is_logged = False
         while True:
             next_s = self._loop.time() + PROBE_INTERVAL_S
             try:
+                sent = self._skew.read()
                 async with asyncio.timeout(APPEND_S_MAX):
-                    await self._probe()
+                    message = await self._probe()
+                if not self.had_quorum_recently:
+                    on_regained()
+                self._note_stored(sent, message)
                 on_stored()
                 is_logged = False
             except (BrokerError, TimeoutError) as error:
@@ -74,14 +82,13 @@ class QuorumProbe:
                 next_s = self._loop.time() + _RETRY_S
             await asyncio.sleep(next_s - self._loop.time())  # noqa: TID251  # a probe polls
 
-    async def _probe(self) -> None:
-        sent = self._skew.read()
+    async def _probe(self) -> StoredMessage:
         revision = await self._broker.put(self._subject, b"probe", ttl_s=VALUE_TTL_S)
         # Only the stored message has NATS's timestamp.
         message = await self._broker.stored_message(LEASES_STREAM, revision)
         if message is None or message.subject != self._subject:
             raise BrokerError("it was acknowledged, but is gone")
-        self._note_stored(sent, message)
+        return message
 
     async def _restore_bucket(self) -> None:
         """Recreate the bucket if it is missing. A single server loses it in a restart."""

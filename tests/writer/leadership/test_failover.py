@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from contracts.subjects import RENEWAL_SUBJECT, journal_subject
+from contracts.subjects import RENEWAL_SUBJECT, journal_stream, journal_subject
+from simulation.broker.consumer import MemoryConsumer
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 from writer.leadership.leases import LeaseMessage
 
@@ -175,3 +176,53 @@ async def test_a_standby_gets_its_share_however_soon_an_unused_grant_is_withdraw
                 await asyncio.sleep(0)
             leadership.withdraw()
             await wallet.until_even()
+
+
+@pytest.mark.parametrize("leader_dies", [False, True])
+async def test_a_writer_that_returns_from_isolation_displaces_no_leader_until_it_has_caught_up(
+    wallet: WriterCluster, *, leader_dies: bool
+) -> None:
+    """Its partitions would stop for the whole catch-up. It still replaces a dead leader."""
+    async with wallet.writer("a"), wallet.writer("b") as b:
+        await wallet.until_even()
+        await wallet.until(lambda: not any(each.is_new for each in b.election.leases.live.values()))
+        standing_by = b.election.present.ready
+        consumers = [
+            consumer
+            for partition in standing_by
+            for consumer in wallet.server.streams[journal_stream(partition)].consumers
+        ]
+        wallet.connections["b"].cut()
+        await wallet.until(lambda: wallet.load()["a"] == len(ALL))
+        await wallet.open_account(min(standing_by))
+        await asyncio.sleep(20)
+
+        for consumer in consumers:
+            assert isinstance(consumer, MemoryConsumer)
+            consumer.stall(for_s=15)
+        wallet.connections["b"].reconnect()
+        epochs = wallet.epochs_of("a")
+        await asyncio.sleep(12)  # longer than a standby that has caught up stays new
+        assert wallet.load()["a"] == len(ALL)
+        assert wallet.epochs_of("a") == epochs
+
+        if leader_dies:
+            wallet.connections["a"].die()
+            wallet.running.pop("a")
+            await asyncio.sleep(2)
+            assert b.election.present.leads.keys() == set(ALL)
+        await wallet.until_even()
+
+
+async def test_a_standby_gets_its_share_although_some_of_its_probes_fail(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with wallet.writer("a"):
+        await wallet.until_even()
+        async with wallet.writer("b"):
+            for _ in range(3):
+                with monkeypatch.context() as stall:
+                    stall.setattr(wallet.connections["b"], "put", faulty)
+                    await asyncio.sleep(2.5)
+                await asyncio.sleep(4)
+            assert wallet.load()["b"] == len(ALL) // 2
