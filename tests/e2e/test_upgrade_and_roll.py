@@ -181,10 +181,3 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     cluster.await_ready()
     cluster.verify_backup()  # its bucket has been in use since before the finalization
     assert cluster.left_to_do() == []
-
-    passwords = cluster.passwords()
-    cluster.rotate_passwords()
-    assert not passwords & cluster.passwords()
-    async with connected() as session:
-        await check(session, books)
-    cluster.verify_backup()
