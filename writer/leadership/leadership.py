@@ -21,7 +21,7 @@ class Leadership:
         """Whether this process may lag behind the journal, or has only just caught up. If so,
         other writers are preferred for all partitions.
         """
-        self.had_outage = asyncio.Event()
+        self.outage_ended = asyncio.Event()
         """Set when an outage ends, to make the standby check that it has caught up."""
         self.is_ready = False
         """Whether this process could take over the partition immediately."""
@@ -60,7 +60,7 @@ class Leadership:
         """Make a standby new again, because it may have missed frames during an outage."""
         if self.is_ready:
             self.is_new = True
-            self.had_outage.set()
+            self.outage_ended.set()
 
     def use(self) -> bool:
         """Start acting as the leader. Return False if leadership has been withdrawn."""
