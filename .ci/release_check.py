@@ -61,7 +61,7 @@ class Check(NamedTuple):
     command: str
     needs: tuple[Prerequisite, ...] = ()
     subject: tuple[str, ...] = ()
-    """Git pathspecs of the product. If there are any, `command` runs only after they change."""
+    """Git pathspecs. If there are any, `command` runs only after they change."""
     short_command: str = ""
     """Runs instead if the subject is unchanged."""
     after_failed: str = ""
@@ -201,9 +201,11 @@ CHECKS: Final = {
             prerequisites.perf,
             prerequisites.previous_release,
         ),
-        subject=(*_NATS_SERVER, *_COMMITS, *_READS),
+        subject=(*_NATS_SERVER, *_COMMITS, *_READS, "bench/cluster.py", "bench/zones.py"),
     ),
-    "scale": Check("make scale", (_WRK, prerequisites.cpu_quotas), subject=_BATCHES),
+    "scale": Check(
+        "make scale", (_WRK, prerequisites.cpu_quotas), subject=(*_BATCHES, "bench/scale.py")
+    ),
     "aged": Check(
         "make aged",
         (prerequisites.disk_space,),
@@ -216,9 +218,15 @@ CHECKS: Final = {
             "reader",
             "writer/core/snapshot.py",
             "writer/service/snapshots.py",
+            "bench/history.py",
+            "bench/recovery.py",
         ),
     ),
-    "million": Check("make million", (prerequisites.disk_space,), subject=(*_BATCHES, *_STORAGE)),
+    "million": Check(
+        "make million",
+        (prerequisites.disk_space,),
+        subject=(*_BATCHES, *_STORAGE, "bench/million*"),
+    ),
 }
 
 
