@@ -214,15 +214,15 @@ async def test_a_writer_that_returns_from_isolation_displaces_no_leader_until_it
         await wallet.until_even()
 
 
-async def test_a_standby_gets_its_share_although_some_of_its_probes_fail(
+async def test_a_standby_stays_a_preferred_successor_although_some_of_its_probes_fail(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with wallet.writer("a"):
+    async with wallet.writer("a"), wallet.writer("b") as b:
         await wallet.until_even()
-        async with wallet.writer("b"):
-            for _ in range(3):
-                with monkeypatch.context() as stall:
-                    stall.setattr(wallet.connections["b"], "put", faulty)
-                    await asyncio.sleep(2.5)
-                await asyncio.sleep(4)
-            assert wallet.load()["b"] == len(ALL) // 2
+        await wallet.until(lambda: not b.election.present.is_new)
+        with monkeypatch.context() as stall:
+            stall.setattr(wallet.connections["b"], "put", faulty)
+            await wallet.until(lambda: not b.election.present.has_quorum)
+            assert not b.election.present.is_new
+        await wallet.until(lambda: b.election.present.has_quorum)
+        assert not b.election.present.is_new
