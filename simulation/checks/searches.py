@@ -129,7 +129,8 @@ async def _all_pages(gateway: Gateway, query: TransfersQuery) -> list[_Payment]:
         if before is None:
             return found
         check(query.before is None or before < query.before, f"{query} continues at {before}")
-        query = replace(query, before=before)
+        # A search that waited for a reader may find far more than its limit was chosen for.
+        query = replace(query, before=before, limit=max(query.limit, len(found) // 3))
 
 
 def _payment_of(record: TransferResponse) -> _Payment:

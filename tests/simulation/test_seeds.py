@@ -55,18 +55,20 @@ def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, .
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
-    # The last two seeds found bugs in the simulation itself.
+    # The last three seeds found bugs in the simulation itself.
     [
         540_611,
         540_902,
         pytest.param(2_000_408, marks=pytest.mark.nightly),
         pytest.param(2_200_667, marks=pytest.mark.nightly),
+        pytest.param(2_400_040, marks=pytest.mark.nightly),
     ],
     ids=[
         "only a duplicate in a batch has a memo",
         "a split finds a damaged, unfinished part",
         "a split waits for a coordinator whose payments have ended",
         "another client's delayed try times out a payment of the liveness check",
+        "a delayed search has many pages while a reader stays paused",
     ],
 )
 def test_a_seed_that_found_a_bug_is_clean(seed: int) -> None:
