@@ -96,7 +96,7 @@ SLOW   = slow or faults
 ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
 PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
-test: $(PYC)          ## the quick tests: three to four minutes on two cores
+test: $(PYC)          ## the quick tests: three to five minutes on two cores
 	$(PYTEST) --numprocesses $$(($(CORES) + 1)) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
 	@echo "Left out:"
 	@echo "  make lint       style, types and layers"
