@@ -17,37 +17,13 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-_COPIERS_STRUCTS: Final = (
-    *("CopierRequest", "Open", "Read", "Round", "Finish", "StoreTail"),
-    *("CopierResponse", "Growth", "Ends", "StoredTail"),
-    *("Cut", "CutCount", "JournalCut", "SplitPlan", "Tip"),
-)
-_COPIERS_FACTS: Final = (
-    *(f"{name}{separator}" for name in _COPIERS_STRUCTS for separator in " ."),
-    "Close ",
-    "copier re",
-    "subjects.BACKUP_",
-    "subjects.copier_",
-    "writer may publish to wallet.backup.",
-    "writer may subscribe to wallet.backup.",
-)
-
-ADDED: Final[dict[str, str]] = {
-    "ANNOUNCEMENT": "an old reader ignores a heartbeat's content, and pushes all changes",
-    "Announcement": "the content of ANNOUNCEMENT",
-    "ChangeFrame.04.version": "an old proxy ignores it, and gets only frames that cover everything",
-    "subjects.watched_subject": "only for a proxy that announces, and within the old permissions",
-    **dict.fromkeys(_COPIERS_FACTS, "copiers begin only after finalization"),
-    "WriterStatus.backup_errors": "an old proxy ignores it, and finds the same in `nats_errors`",
-    "WriterStatus.disks": "an old proxy ignores it",
-    "ReaderStatus.disks": "an old proxy ignores it",
-}
+ADDED: Final[dict[str, str]] = {}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ("LocalPeriod",)
+GATED: Final[tuple[str, ...]] = ()
 """New structs, which are neither sent nor journaled before finalization."""
 
-RAISED: Final[dict[str, str]] = {"journal format = 12": "journal format = 13"}
+RAISED: Final[dict[str, str]] = {}
 """The end of each fact that changed → its new end. Only finalization allows the new values."""
 
 
