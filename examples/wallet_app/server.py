@@ -97,6 +97,7 @@ class Server:
     def application(self) -> web.Application:
         """Return the aiohttp application."""
         app = web.Application(middlewares=[self.guard])
+        app.on_response_prepare.append(isolate_requests)
         app.router.add_get("/", self.page)
         app.router.add_static("/static", STATIC)
         app.router.add_get("/api/home", self.home)
@@ -225,3 +226,14 @@ async def read(request: web.Request, form: type[Form]) -> Form:
         return msgspec.json.decode(await request.read(), type=form)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise InvalidRequestError(f"The request is invalid: {error}") from error
+
+
+async def isolate_requests(request: web.Request, response: web.StreamResponse) -> None:
+    """Close the connection after a request that could make aiohttp 3.14 misread the next one.
+
+    Behind a load balancer, the next request may be another customer's.
+    """
+    switches_protocol = request.method == "CONNECT" or "Upgrade" in request.headers
+    if switches_protocol or "Transfer-Encoding" in request.headers:
+        response.force_close()
+        response.headers["Connection"] = "close"

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from http import HTTPStatus
 from typing import Any, Final
 
-from aiohttp import EMPTY_PAYLOAD, StreamReader, web
+from aiohttp import EMPTY_PAYLOAD, StreamReader, hdrs, web
 from aiohttp.http_exceptions import LineTooLong
 
 from infra.runtime.logs import REQUEST_ID, TRACE_ID
@@ -280,8 +280,8 @@ class Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Send a response. During shutdown, close the connection afterwards."""
-        if self.app.is_shutting_down:
+        """Send a response. Close the connection afterwards if it must not be reused."""
+        if self.app.is_shutting_down or _taints_parser(request):
             resp.force_close()
         if isinstance(resp, WholeResponse):
             if self._metered is not None:
@@ -397,6 +397,17 @@ class Connection(web.RequestHandler):
         if problem.kind in _CLOSES_CONNECTION:
             response.force_close()
         return response
+
+
+def _taints_parser(request: web.BaseRequest) -> bool:
+    """Return whether aiohttp may misread what follows this request on its connection.
+
+    Its C parser carries a chunked body's last trailer over to the next request, and drops the
+    bytes that arrive with an unknown upgrade. Behind a load balancer, the next request may be
+    another caller's.
+    """
+    headers = request.headers
+    return hdrs.TRANSFER_ENCODING in headers or hdrs.UPGRADE in headers
 
 
 def _head_bytes(request: web.BaseRequest) -> int:

@@ -59,6 +59,8 @@ def post(headers: bytes, body: bytes, version: bytes = b"1.1") -> bytes:
         post(CHUNKED, CHUNKS.replace(b"2\r\n", b"2;a\n")),
         post(CHUNKED, b"0x" + CHUNKS),
         post(CHUNKED, b"1000000000000000" + CHUNKS),
+        post(b"Content-Length: %d\r\n" % len(SECOND), SECOND).replace(b"POST", b"CONNECT"),
+        post(b"Authorization: Bearer a\r\nauthorization: Bearer b\r\n", b""),
     ],
 )
 async def test_an_ambiguously_framed_request_is_rejected_with_all_that_follows(
@@ -76,9 +78,6 @@ async def test_an_ambiguously_framed_request_is_rejected_with_all_that_follows(
     [
         post(b"Content-Length: 2\r\n", b"{}"),
         post(b"Content-Length: 2\r\nConnection: keep-alive\r\n", b"{}", b"1.0"),
-        post(CHUNKED, CHUNKS),
-        post(b"transfer-encoding: Chunked\r\n", CHUNKS),
-        post(CHUNKED, CHUNKS.replace(b"2\r\n", b"2;name=value\r\n")),
     ],
 )
 async def test_a_request_pipelined_after_a_well_framed_one_is_served(
@@ -86,3 +85,18 @@ async def test_a_request_pipelined_after_a_well_framed_one_is_served(
 ) -> None:
     responses = (await wallet.exchange(clear + SECOND)).split(b"HTTP/1.1 ")[1:]
     assert [response[:3] for response in responses] == [b"400", b"200"]  # {} is not a transfer
+
+
+@pytest.mark.parametrize(
+    "chunked",
+    [
+        post(CHUNKED, CHUNKS),
+        post(b"transfer-encoding: Chunked\r\n", CHUNKS),
+        post(CHUNKED, CHUNKS.replace(b"2\r\n", b"2;name=value\r\n")),
+    ],
+)
+async def test_a_well_framed_chunked_request_is_the_last_on_its_connection(
+    wallet: HttpWallet, chunked: bytes
+) -> None:
+    (response,) = (await wallet.exchange(chunked + SECOND)).split(b"HTTP/1.1 ")[1:]
+    assert b'"invalid_request"' in response  # {} is not a transfer
