@@ -220,7 +220,7 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletleaderflapping
 
       - alert: EwalletDegraded
-        # The problems that don't stop payments. Release 2.3 reports a failing backup as `server_unhealthy`.
+        # The problems that don't stop payments.
         expr: |
           max by (job, namespace, code) (
             ewallet_problems{code="server_unhealthy"} > 0

@@ -111,8 +111,8 @@ class ChangeFrame(Struct, frozen=True, array_like=True):
 class Announcement(Struct, frozen=True, array_like=True):
     """All accounts that a proxy watches in a partition. It replaces the proxy's previous one.
 
-    A proxy of 2.3 sends an empty message instead, and a reader of 2.3 ignores the content. In both
-    cases the reader pushes all changes to `subjects.change_subject`.
+    A reader that can't decode it, or has no room for it, pushes all changes
+    to `subjects.change_subject`.
     """
 
     proxy_id: str

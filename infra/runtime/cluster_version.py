@@ -37,7 +37,7 @@ class ClusterVersion:
 
         Raise ObsoleteReleaseError if it has a later one.
         """
-        read = partial(_read_compatible, broker)
+        read = partial(read_compatible_version, broker)
         active = await retry_until_success(broker, read, "the cluster version")
         if active < RELEASE:
             _log.warning(
@@ -66,7 +66,8 @@ class ClusterVersion:
                 _log.info("The upgrade is finalized: the cluster version is %s.", stored)
 
 
-async def _read_compatible(broker: Broker) -> Version:
+async def read_compatible_version(broker: Broker) -> Version:
+    """Return the cluster version. Raise BrokerError unless this release runs under it."""
     active = await read_cluster_version(broker)
     if active < OLDEST_COMPATIBLE:
         raise BrokerError(f"{_cannot_roll(active)} The first writer of {RELEASE} then upgrades it.")

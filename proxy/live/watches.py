@@ -119,7 +119,7 @@ class Watches:
         partition = feed.partition
         await self._broker.connected()
         receive = partial(self._receive, feed)
-        # A reader of 2.3, or one without room for the announcement, pushes to the common subject.
+        # A reader without room for the announcement, also one of 2.4, pushes to the common subject.
         subjects = (watched_subject(partition, self._proxy_id), change_subject(partition))
         subscriptions = [await self._broker.subscribe(each, receive) for each in subjects]
         has_new_accounts = self._has_new_accounts[partition]

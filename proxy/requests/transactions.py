@@ -63,8 +63,8 @@ ReturnCredit = Annotated[
     Meta(
         description=(
             "Whether a refund first returns to the original's sources what they paid. With `false`,"
-            " it returns cash, which takes the scope `read` if a source paid. The default is `true`"
-            " once the upgrade to 2.4 is finalized. `true` needs `refund_of`, and excludes `force`."
+            " it returns cash, which takes the scope `read` if a source paid. The default is"
+            " `true`. An explicit `true` needs `refund_of`, and excludes `force`."
             " A retry may have another value."
         )
     ),

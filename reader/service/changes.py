@@ -134,7 +134,7 @@ class Changes:
 
 
 def _decoded(data: bytes) -> Announcement | None:
-    """Return None for anything but an announcement, such as the empty heartbeat of 2.3."""
+    """Return None for anything but an announcement."""
     try:
         return ANNOUNCEMENT.decode(data)
     except FrameDecodeError:

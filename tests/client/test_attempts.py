@@ -7,7 +7,6 @@ from uuid import uuid4
 
 import pytest
 
-from contracts.versions import OLDEST_COMPATIBLE
 from ewallet_client import (
     AsyncAttempts,
     AsyncWalletClient,
@@ -66,7 +65,6 @@ async def test_concurrent_refunds_with_a_fee_return_credit_and_then_cash() -> No
 
     overdrafts = {"ann": "3", "ann@promo": "7", "shop": "0", "fees": "0"}
     async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
-        wallet.gateway.cluster_version.active = OLDEST_COMPATIBLE  # whose default is cash
         for account_id, overdraft in overdrafts.items():
             await wallet.open(account_id, overdraft=overdraft)
         with pytest.raises(RejectedError, match="original_not_found"):

@@ -12,9 +12,8 @@ from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
-from tests.e2e.clients.draws import check_draws_work, refund_draw
+from tests.e2e.clients.draws import check_draws_work
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
-from tests.e2e.clients.utc_offsets import open_with_offset
 from tests.e2e.clients.watcher import check_reported, watched
 from tests.e2e.cluster import (
     TAG,
@@ -127,30 +126,17 @@ async def upgrade(
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
     await check_draws_work(cluster.url)
-    assert await refund_draw(cluster.url, "unfinalized") == "cash"
-    assert await refund_draw(cluster.url, "chosen", return_credit=True) == "credit"
-    assert await open_with_offset(cluster.url, "seoul", "+09:00") == "upgrade_not_finalized"
-    assert await open_with_offset(cluster.url, "accra", "+00:00") == "UTC"
     logs = await asyncio.to_thread(cluster.logs_since, 0)
     assert "is not used" not in logs, "services keep their files"
     await replace_readers_with_a_slow_rebuild(cluster, load)
     await roll(cluster, load, previous, "roll back")
     await check_draws_work(cluster.url)
-    assert await refund_draw(cluster.url, "unfinalized") == "cash"
-    assert await refund_draw(cluster.url, "old") == "cash"
-    assert await refund_draw(cluster.url, "postponed", return_credit=True) == "invalid_request"
-    assert await open_with_offset(cluster.url, "seoul", "+09:00") == "invalid_request"
     cluster.files = (*cluster.files, "deploy/backup.yml")
     cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
     await roll(cluster, load, WORKING_TREE, "roll again")
     await check_draws_work(cluster.url)
-    assert await refund_draw(cluster.url, "postponed", return_credit=True) == "credit"
     await finalize(cluster, load)
     await check_draws_work(cluster.url)
-    assert await refund_draw(cluster.url, "finalized") == "credit"
-    assert await refund_draw(cluster.url, "old") == "cash"
-    assert await refund_draw(cluster.url, "chosen", return_credit=False) == "credit"
-    assert await open_with_offset(cluster.url, "seoul", "+09:00") == "+09:00"
 
 
 async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(
@@ -168,7 +154,6 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
                 await upgrade(cluster, load, previous, bucket_access)
                 await serve_without_a_host(cluster, load)
             await check_draws_work(cluster.url)  # replayed, by the leaders that took over
-            assert await open_with_offset(cluster.url, "seoul", "+09:00") == "+09:00"
             await check(session, books)
             for subscriber in (first, second):  # the load balancer gave each proxy one
                 await check_reported(subscriber, books.history.statements)

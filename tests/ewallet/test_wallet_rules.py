@@ -10,7 +10,6 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from contracts.versions import OLDEST_COMPATIBLE
 from ewallet_client import NO_LIMIT, AsyncWalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
@@ -63,7 +62,6 @@ async def test_commands_return_credit_first_unless_forced_or_given_a_sources_leg
     async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
         for account_id, overdraft in (("ann", "3"), ("ann@p", "7"), ("shop", "0")):
             await wallet.open(account_id, overdraft=overdraft)
-        wallet.gateway.cluster_version.active = OLDEST_COMPATIBLE  # whose default is cash
         early = await output(wallet, "transfer shop ann 2 USD --refund-of ann x")
         assert "(original_not_found)" in early
         await run(wallet, "transaction --leg ann shop 10 USD --draw-from ann@p --transaction-id x")

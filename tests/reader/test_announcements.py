@@ -132,7 +132,7 @@ async def test_no_frame_claims_an_account_for_the_time_before_its_announcement(
         b"\x01" + msgpack.encode(["p", 1, b"12345"]),
         b"\x01" + msgpack.encode(["p", 1, b""]),
     ],
-    ids=["of 2.3", "hostile id", "incomplete hash", "no hash"],
+    ids=["empty", "hostile id", "incomplete hash", "no hash"],
 )
 async def test_any_other_heartbeat_gets_whole_frames(scene: Scene, heartbeat: bytes) -> None:
     await scene.announce("p", 1, hashes(["anna"]))

@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-PREVIOUS_COMMIT: Final = "1968fa5933ec91399fdbf471d78c0410b2ad1deb"
-"""Release 2.3.0."""
+PREVIOUS_COMMIT: Final = "aae5ad8269c6734529e991dd14368a109cce4aaa"
+"""Release 2.4.0."""
 
 REPOSITORY: Final = Path(__file__).parents[2]
 

@@ -132,8 +132,7 @@ export class WalletClient {
    *
    * - `hold_id` captures that hold of the payer.
    * - `refund_of` names a payment. All its refunds together return at most what it paid. Credit
-   *   returns first, unless the refund is forced or `return_credit` is false. It defaults to true
-   *   once the upgrade to 2.4 is finalized.
+   *   returns first, unless the refund is forced or `return_credit` is false.
    * - `force` debits the payer despite its funds, a freeze or its spending limit. It counts as
    *   spent unless it is a refund. A forced capture may exceed its hold.
    * - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.

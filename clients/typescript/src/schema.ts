@@ -1538,7 +1538,7 @@ export interface components {
             /** @description The payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
-            /** @description Whether a refund first returns to the original's sources what they paid. With `false`, it returns cash, which takes the scope `read` if a source paid. The default is `true` once the upgrade to 2.4 is finalized. `true` needs `refund_of`, and excludes `force`. A retry may have another value. */
+            /** @description Whether a refund first returns to the original's sources what they paid. With `false`, it returns cash, which takes the scope `read` if a source paid. The default is `true`. An explicit `true` needs `refund_of`, and excludes `force`. A retry may have another value. */
             return_credit?: boolean;
             /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. With `hold_id`, the amount may exceed the hold. It counts against the spending limit or, with `refund_of`, against that payment instead. Requires the `force` scope. */
             force?: boolean;
@@ -1715,7 +1715,7 @@ export interface components {
             /** @description The first payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
-            /** @description Whether a refund first returns to the original's sources what they paid. With `false`, it returns cash, which takes the scope `read` if a source paid. The default is `true` once the upgrade to 2.4 is finalized. `true` needs `refund_of`, and excludes `force`. A retry may have another value. */
+            /** @description Whether a refund first returns to the original's sources what they paid. With `false`, it returns cash, which takes the scope `read` if a source paid. The default is `true`. An explicit `true` needs `refund_of`, and excludes `force`. A retry may have another value. */
             return_credit?: boolean;
             /**
              * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
@@ -3634,18 +3634,6 @@ export interface operations {
                     };
                 };
             };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
-            503: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example upgrade_not_finalized */
-                        code?: string;
-                    };
-                };
-            };
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
@@ -3749,18 +3737,6 @@ export interface operations {
                          * @example account_changed
                          * @example account_in_use
                          */
-                        code?: string;
-                    };
-                };
-            };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
-            503: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example upgrade_not_finalized */
                         code?: string;
                     };
                 };
@@ -3869,18 +3845,6 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["AccountOutcome"][];
                     "application/x-ndjson": components["schemas"]["AccountOutcome"];
-                };
-            };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
-            503: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example upgrade_not_finalized */
-                        code?: string;
-                    };
                 };
             };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */

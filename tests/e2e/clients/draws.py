@@ -1,4 +1,4 @@
-"""A draw, its refunds and a long transaction, to make and repeat at each step of an upgrade."""
+"""A draw and a long transaction, to make and repeat at each step of an upgrade."""
 
 import asyncio
 from typing import Any, Final
@@ -37,22 +37,6 @@ async def check_draws_work(url: str) -> None:
         assert body["balance"] == "-6.64"
         _, repeated = await _send(session, url, ("POST", "transactions", _ORDER))
         assert repeated["drawn"] == [{"account_id": "buyer@credit", "amount": "4.00"}]
-
-
-async def refund_draw(url: str, name: str, **fields: bool) -> str:
-    """Refund 0.50 of the draw, or repeat that. Return `credit`, `cash` or an error's code."""
-    back = {"from_account_id": "store", "to_account_id": "buyer", "currency": "USD"}
-    refund = {
-        "transaction_id": name,
-        "transfers": [back | {"amount": "0.50"}],
-        "refund_of": {"from_account_id": "buyer", "transaction_id": "order"},
-        **fields,
-    }
-    async with aiohttp.ClientSession() as session:
-        status, body = await _send(session, url, ("POST", "transactions", refund))
-    if status != 201:
-        return str(body["code"])
-    return "credit" if body["transfers"][-1]["to_account_id"] == "buyer@credit" else "cash"
 
 
 async def _send(

@@ -19,7 +19,7 @@ from contracts.chain import tip_after
 from contracts.partitions import all_partitions, with_coordinator
 from contracts.slot_map import SlotMap
 from contracts.subjects import BACKUP_DELAY_SUBJECT, SLOT_MAP_SUBJECT, journal_stream
-from contracts.versions import OLDEST_COMPATIBLE
+from contracts.versions import OLDEST_COMPATIBLE, Version
 from ewallet.backup.service.copier_client import CopierError, GroupCopiers
 from ewallet.backup.service.copier_messages import OWN_COPY
 from ewallet.backup.service.copier_server import CopierServer
@@ -32,7 +32,7 @@ from infra.backup.archive import Archive
 from infra.backup.cut_counter import CutCounter
 from infra.backup.inventory import Inventory
 from infra.backup.locations import Folder
-from infra.broker.port import Consumer, Extent, StoredMessage
+from infra.broker.port import BrokerError, Consumer, Extent, StoredMessage
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.backup_world import (
@@ -92,8 +92,8 @@ class Site:
         await service.catch_up()
         assert await backed_up(self.folder) == self.wallet.count
 
-    async def begin_upgrade(self) -> None:
-        slots = encode_slot_map(SlotMap(PARTITIONS), OLDEST_COMPATIBLE)
+    async def set_version(self, version: Version) -> None:
+        slots = encode_slot_map(SlotMap(PARTITIONS), version)
         await self.wallet.broker.put(SLOT_MAP_SUBJECT, slots)
 
     def files(self, kind: str) -> list[Path]:
@@ -415,19 +415,20 @@ async def test_a_part_that_was_restored_with_an_earlier_time_is_read_only_once(s
     assert not inventory.has_unread
 
 
-async def test_copiers_begin_only_once_the_upgrade_is_finalized(site: Site) -> None:
-    await site.begin_upgrade()
-    service = await site.service()
-    await site.check_follows(service)
-    assert not site.files("tails")
-    await raise_cluster_version(site.wallet.broker)
+async def test_copiers_store_no_cut_that_a_release_without_them_would_misread(site: Site) -> None:
+    await site.set_version(Version(2, 3))
     await site.copiers()
+    service = await site.service()
+    with pytest.raises(BrokerError, match="then upgrades it"):
+        await service.advance()
+    assert not site.files("cuts")
+    await raise_cluster_version(site.wallet.broker)
     await site.check_follows(service)
     assert site.files("tails")
 
 
 @pytest.mark.nightly
-async def test_the_previous_release_reads_cuts_until_finalization_and_rejects_those_of_copiers(
+async def test_the_previous_release_reads_the_cuts_of_copiers_only_until_finalization(
     site: Site, tmp_path: Path
 ) -> None:
     previous = extract_previous_release(new_folder(tmp_path / "previous").path)
@@ -443,7 +444,7 @@ async def test_the_previous_release_reads_cuts_until_finalization_and_rejects_th
             check=False,
         )
 
-    await site.begin_upgrade()
+    await site.set_version(OLDEST_COMPATIBLE)
     await site.copiers()
     service = await site.service()
     await site.check_follows(service)

@@ -25,11 +25,10 @@ from contracts.messages.queries import (
     TransferResponse,
 )
 from contracts.rejections import Rejection
-from contracts.versions import OLDEST_COMPATIBLE
-from infra.runtime.cluster_version import ClusterVersion
 from proxy.gateway.gateway import Gateway
 from proxy.gateway.refunds import Refunds
 from proxy.problems import UNAVAILABLE, Problem
+from proxy.requests.transactions import RefundChoice
 from tests.proxy.http.shop import ANN, FEES, SHOP
 from tests.proxy.world import Services, result_of, submit
 
@@ -149,14 +148,15 @@ async def test_refunds_that_race_through_two_proxies_never_pay_too_much_cash(
     assert dict(record.refunded)[credit, FEES] == 50
 
 
-async def test_copies_that_race_through_proxies_with_different_defaults_get_one_outcome(
+async def test_copies_that_race_with_different_choices_get_one_outcome(
     world: Services, gateway: Gateway
 ) -> None:
-    lagging = ClusterVersion(OLDEST_COMPATIBLE)
-    other = Gateway(world.connect(), "other", world.slots, lagging, wall_ms=world.now_ms)
+    other = Gateway(world.connect(), "other", world.slots, wall_ms=world.now_ms)
     request = refund(PLATFORM, SHOP, CountedRefund(ANN, "drawn", ()))
+    in_cash = replace(request, terms=RefundChoice(ANN, "drawn", (), return_credit=False))
     async with world.serving(other):
-        copies = (result_of(proxy, request, wait_ms=5_000) for proxy in (gateway, other))
-        results = await asyncio.gather(*copies)
+        results = await asyncio.gather(
+            result_of(gateway, request, wait_ms=5_000), result_of(other, in_cash, wait_ms=5_000)
+        )
     outcomes = {(each.rejection, each.duplicate) for each in results if each}
     assert outcomes == {(None, False), (None, True)}

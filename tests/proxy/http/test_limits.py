@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from contracts.messages.commands import Force, LinkedTransfer, Transaction
-from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import submit
 
@@ -85,34 +84,19 @@ async def test_only_a_fixed_offset_that_exists_on_earth_is_valid(wallet: HttpWal
         assert [each["field"] for each in body["errors"]] == ["spending_limit.utc_offset"]
 
 
-async def test_an_offset_is_journaled_only_once_the_upgrade_is_finalized(
-    wallet: HttpWallet,
-) -> None:
-    opening = {"currency": "USD", "spending_limit": IN_SEOUL}
-
-    async def statuses() -> list[int]:
-        found = []
-        for method, path, body in (
-            ("PUT", "/eve", opening),
-            ("PATCH", "/ann", {"spending_limit": IN_SEOUL}),
-            ("POST", "", [{"account_id": "fay", **opening}]),
-        ):
-            async with wallet.client.request(
-                method, f"/wallet/accounts{path}", json=body
-            ) as response:
-                found.append(response.status)
-        return found
-
-    wallet.gateway.cluster_version.active = OLDEST_COMPATIBLE
+async def test_every_request_that_sets_a_limit_takes_an_offset(wallet: HttpWallet) -> None:
     in_utc = await call(wallet, "PATCH", "ann", spending_limit=DAILY | {"utc_offset": "+00:00"})
     assert in_utc["spending_limit"] == DAILY
-    before = await events(wallet, "account")
-    assert await statuses() == [503, 503, 503]
-    assert await events(wallet, "account") == before
 
-    wallet.gateway.cluster_version.active = RELEASE
-    assert await statuses() == [201, 200, 200]
-    assert (await call(wallet, "GET", "fay"))["spending_limit"] == IN_SEOUL
+    opening = {"currency": "USD", "spending_limit": IN_SEOUL}
+    for account_id, method, path, body in (
+        ("eve", "PUT", "/eve", opening),
+        ("ann", "PATCH", "/ann", {"spending_limit": IN_SEOUL}),
+        ("fay", "POST", "", [{"account_id": "fay", **opening}]),
+    ):
+        async with wallet.client.request(method, f"/wallet/accounts{path}", json=body) as response:
+            assert response.ok
+        assert (await call(wallet, "GET", account_id))["spending_limit"] == IN_SEOUL
 
 
 async def test_a_change_keeps_an_omitted_limit_and_null_removes_one(wallet: HttpWallet) -> None:

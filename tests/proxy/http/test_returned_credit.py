@@ -8,7 +8,6 @@ from typing import Any, Final
 import pytest
 
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
-from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from tests.proxy.access.issuer import key_for
@@ -85,25 +84,21 @@ async def test_credit_that_paid_cannot_be_withdrawn_after_its_refund(
 
 
 @pytest.mark.parametrize(
-    ("version", "choice", "expected"),
+    ("choice", "expected"),
     [
-        (OLDEST_COMPATIBLE, {}, ("0.00", "60.00")),
-        (OLDEST_COMPATIBLE, {"return_credit": True}, ("50.00", "10.00")),
-        (RELEASE, {}, ("50.00", "10.00")),
-        (RELEASE, {"return_credit": False}, ("0.00", "60.00")),
+        ({"return_credit": True}, ("50.00", "10.00")),
+        ({}, ("50.00", "10.00")),
+        ({"return_credit": False}, ("0.00", "60.00")),
     ],
 )
 async def test_the_first_attempt_chooses_and_every_repeat_replays_it(
-    wallet: HttpWallet, version: Version, choice: dict[str, Any], expected: tuple[str, str]
+    wallet: HttpWallet, choice: dict[str, Any], expected: tuple[str, str]
 ) -> None:
-    wallet.gateway.cluster_version.active = version
     first = await refund(wallet, "a", "60", **choice)
     repeats: list[dict[str, Any]] = [{}, {"return_credit": True}, {"return_credit": False}]
     repeats.append({"transfers": first.body["transfers"]})  # as the clients of 2.3 repeat it
-    for later_version in (version, RELEASE):
-        wallet.gateway.cluster_version.active = later_version
-        for repeat in repeats:
-            assert (await refund(wallet, "a", "60", **repeat)).body == first.body
+    for repeat in repeats:
+        assert (await refund(wallet, "a", "60", **repeat)).body == first.body
     assert await returned(wallet) == expected
 
 

@@ -86,7 +86,7 @@ class Reader:
         self.tip = ledger.tip
         self.pushed: int | None = None
         self.announced: Announcement | None = None
-        """None if it pushes all changes, as a reader of 2.3 does."""
+        """None if it pushes all changes, as a reader without room for announcements does."""
 
     def hear(self, announced: Announcement | None) -> list[ChangeFrame]:
         frames = [] if self.pushed is None else [self._frame(self.pushed, self.tip, [])]

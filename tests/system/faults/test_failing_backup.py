@@ -42,7 +42,7 @@ async def writer_report(stack: Stack) -> bytes:
         return await broker.request(status_subject("writer"), b"", timeout_s=DEADLINE_S)
 
 
-def test_the_status_fails_until_the_backups_disk_is_mounted_and_2_3_reports_it_too(
+def test_the_status_fails_until_the_backups_disk_is_mounted_also_in_the_previous_release(
     stack: Stack, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     location = tmp_path / "unmounted"
@@ -54,7 +54,7 @@ def test_the_status_fails_until_the_backups_disk_is_mounted_and_2_3_reports_it_t
 
     report = asyncio.run(writer_report(stack))
     problems = problems_by_previous_release(report, tmp_path_factory.mktemp("previous"))
-    assert "server_unhealthy There is no folder" in problems
+    assert "backup_failing There is no folder" in problems
 
     location.mkdir()
     healthy = until(lambda: status_of(stack.url), lambda ended: ended.exit_code == 0)
