@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import IO, Any
+from typing import IO, TypedDict, Unpack
 
 import click
 
@@ -15,9 +15,10 @@ from ewallet.cli.options import (
     CONSISTENCY,
     METADATA,
     Function,
+    PageOptions,
     metadata_option,
 )
-from ewallet.cli.requests import Wallet, wallet_options
+from ewallet.cli.requests import Wallet, or_omitted, wallet_options
 from ewallet.cli.tables import (
     ACCOUNT_FIELDS,
     is_unlimited,
@@ -27,10 +28,23 @@ from ewallet.cli.tables import (
     render_documents,
 )
 from ewallet_client import NO_LIMIT, AsyncWalletClient
-from ewallet_client.types import AccountOpened, AccountUpdate
+from ewallet_client._values import NoLimit
+from ewallet_client.types import AccountOpened, AccountUpdate, SpendingLimitRequest
 from proxy.requests.fields import STATUSES
 
 AMOUNT_WIDTH = 12
+
+
+class _Settings(TypedDict):
+    owner: str | None
+    overdraft_limit: str | None
+    max_balance: str | NoLimit | None
+    spending_limit: SpendingLimitRequest | NoLimit | None
+    metadata: dict[str, str] | None
+
+
+class _Listing(PageOptions):
+    at: str | None
 
 
 def _limit_options(command: Function) -> Function:
@@ -84,20 +98,26 @@ def accounts() -> None:
     ),
 )
 @wallet_options
-def open_account(wallet: Wallet, *, file: IO[bytes] | None, **settings: Any) -> None:
+def open_account(
+    wallet: Wallet,
+    account_id: str | None,
+    currency: str | None,
+    file: IO[bytes] | None,
+    **settings: Unpack[_Settings],
+) -> None:
     """Open the account ID. The command is idempotent.
 
     With --file, exit code 1 means that an account was rejected, 2 that the file is malformed and
     nothing was sent, and 75 that an outcome is unknown: run the command again.
     """
     if file is not None:
-        if any(value is not None for value in settings.values()):
+        if any(value is not None for value in (account_id, currency, *settings.values())):
             raise click.UsageError("Give either one --file or a single account.")
         open_file(wallet, file)
         return
-    if None in {settings["account_id"], settings["currency"]}:
+    if account_id is None or currency is None:
         raise click.UsageError("Missing argument: give ID and --currency, or --file.")
-    wallet.show(lambda client: client.open_account(**settings), opened_text)
+    wallet.show(lambda client: client.open_account(account_id, currency, **settings), opened_text)
 
 
 def opened_text(opened: AccountOpened) -> str:
@@ -117,13 +137,17 @@ def opened_text(opened: AccountOpened) -> str:
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
-def list_accounts(wallet: Wallet, **page: Any) -> None:
+def list_accounts(
+    wallet: Wallet, owner: str | None, prefix: str | None, **page: Unpack[_Listing]
+) -> None:
     """List the accounts that you may read, ordered by id."""
     wallet.show_page(
         AsyncWalletClient.accounts,
         "accounts",
-        page,
         lambda page: page_text(ACCOUNT_FIELDS, page["accounts"], page["next_page_token"]),
+        owner=or_omitted(owner),
+        prefix=or_omitted(prefix),
+        **page,
     )
 
 
@@ -139,14 +163,16 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
 @_limit_options
 @metadata_option("Replace all metadata with these pairs, or remove it with none.", may_clear=True)
 @wallet_options
-def change_account(wallet: Wallet, **settings: Any) -> None:
+def change_account(
+    wallet: Wallet, account_id: str, status: str | None, **settings: Unpack[_Settings]
+) -> None:
     """Change the settings of account ID. Omitted options keep their values; none removes a limit.
 
     Exit code 75 means that the outcome is unknown. Check the account before you run the command
     again, which could undo someone else's later change.
     """
     wallet.show(
-        lambda client: client.change_account(**settings),
+        lambda client: client.change_account(account_id, status=status, **settings),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
     )
 

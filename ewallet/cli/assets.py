@@ -1,7 +1,7 @@
 """`ewallet assets`: define and list custom assets."""
 
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -10,6 +10,7 @@ from contracts.money import CurrencyLookup, asset_currency, is_asset_code, iso_c
 from ewallet.cli.options import CONSISTENCY
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import render_documents
+from ewallet_client.types import Consistency
 
 _FIELDS: Final = ("code", "decimals", "defined_at")
 
@@ -39,10 +40,10 @@ def define_asset(wallet: Wallet, *, code: str, decimals: int) -> None:
 @assets.command("list")
 @CONSISTENCY
 @wallet_options
-def list_assets(wallet: Wallet, **options: Any) -> None:
+def list_assets(wallet: Wallet, *, consistency: Consistency | None) -> None:
     """List all custom assets, ordered by code."""
     wallet.show(
-        lambda client: client.assets(**options),
+        lambda client: client.assets(consistency=consistency),
         lambda found: render_documents(_FIELDS, found["assets"]),
     )
 

@@ -1,14 +1,14 @@
 """`ewallet holds`: reserve funds, release them, and show what is reserved."""
 
-from typing import Any, Final
+from typing import Final, Literal, TypedDict, Unpack
 
 import click
 
-from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY, IDENTIFIER, METADATA
+from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY, IDENTIFIER, METADATA, PageOptions
 from ewallet.cli.requests import Wallet, require_decision, wallet_options
 from ewallet.cli.tables import page_text, render_documents
 from ewallet_client import AsyncWalletClient
-from ewallet_client.types import Hold
+from ewallet_client.types import Consistency, Hold
 
 HOLD_FIELDS: Final = (
     *("hold_id", "status", "amount", "currency", "placed_at", "expires_at", "binding"),
@@ -17,6 +17,21 @@ HOLD_FIELDS: Final = (
 
 _ACCOUNT: Final = click.argument("account_id", metavar="ACCOUNT", type=ACCOUNT_ID)
 _HOLD: Final = click.argument("hold_id", metavar="HOLD_ID", type=IDENTIFIER)
+
+
+class _Placement(TypedDict):
+    account_id: str
+    hold_id: str
+    amount: str
+    currency: str | None
+    expires_at: str | None
+    reference: str | None
+    metadata: dict[str, str] | None
+    replaces: str | None
+
+
+class _Listing(PageOptions):
+    status: Literal["open", "closed"] | None
 
 
 @click.group()
@@ -39,7 +54,7 @@ def holds() -> None:
     "--replaces", type=IDENTIFIER, help="Void this open hold in the same step, or change nothing."
 )
 @wallet_options
-def place_hold(wallet: Wallet, **hold: Any) -> None:
+def place_hold(wallet: Wallet, **hold: Unpack[_Placement]) -> None:
     """Reserve AMOUNT, such as 10.50, on ACCOUNT.
 
     The command is idempotent. Exit code 75 means that the outcome is unknown: run it again.
@@ -52,12 +67,12 @@ def place_hold(wallet: Wallet, **hold: Any) -> None:
 @_ACCOUNT
 @_HOLD
 @wallet_options
-def void_hold(wallet: Wallet, **hold: Any) -> None:
+def void_hold(wallet: Wallet, account_id: str, hold_id: str) -> None:
     """Release the funds of a hold. The command is idempotent.
 
     A binding hold, which someone other than ACCOUNT's owner placed, needs the scope every-account.
     """
-    wallet.show(lambda client: client.void_hold(**hold), hold_text)
+    wallet.show(lambda client: client.void_hold(account_id, hold_id), hold_text)
 
 
 @holds.command("show")
@@ -65,9 +80,11 @@ def void_hold(wallet: Wallet, **hold: Any) -> None:
 @_HOLD
 @CONSISTENCY
 @wallet_options
-def show_hold(wallet: Wallet, **query: Any) -> None:
+def show_hold(
+    wallet: Wallet, account_id: str, hold_id: str, consistency: Consistency | None
+) -> None:
     """Show a hold, open or not."""
-    wallet.show(lambda client: client.hold(**query), hold_text)
+    wallet.show(lambda client: client.hold(account_id, hold_id, consistency=consistency), hold_text)
 
 
 @holds.command("list")
@@ -77,13 +94,14 @@ def show_hold(wallet: Wallet, **query: Any) -> None:
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
-def list_holds(wallet: Wallet, **page: Any) -> None:
+def list_holds(wallet: Wallet, account_id: str, **page: Unpack[_Listing]) -> None:
     """List the open holds of ACCOUNT by id, or its closed ones, newest first."""
     wallet.show_page(
         AsyncWalletClient.holds,
         "holds",
-        page,
         lambda page: page_text(HOLD_FIELDS, page["holds"], page["next_page_token"]),
+        account_id,
+        **page,
     )
 
 

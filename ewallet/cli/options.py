@@ -1,7 +1,7 @@
 """Options that are also settings, and parameter types for ids and commit protocols."""
 
 from collections.abc import Callable
-from typing import Any, Final, get_args
+from typing import Any, Final, TypedDict, get_args
 
 import click
 
@@ -42,6 +42,14 @@ CONSISTENCY: Final = click.option(
     type=click.Choice(get_args(Consistency)),
     help="Reads are linearizable by default. A stale read also works while NATS has no quorum.",
 )
+
+
+class PageOptions(TypedDict):
+    """The options of every command that lists a page."""
+
+    limit: int | None
+    page_token: str | None
+    consistency: Consistency | None
 
 
 def metadata_option(help_text: str, *, may_clear: bool = False) -> Callable[[Function], Function]:

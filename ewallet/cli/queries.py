@@ -1,17 +1,18 @@
 """`ewallet balance`, `entries`, `rejections`, `account-changes`, `statement` and `totals`."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal, Unpack
 
 import click
 
-from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY
-from ewallet.cli.requests import Wallet, wallet_options
+from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY, PageOptions
+from ewallet.cli.requests import Wallet, or_omitted, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, cell_of, page_text, render_documents
 from ewallet_client import AsyncWalletClient
 from ewallet_client.types import (
     AccountChange,
     AccountChangePage,
+    Consistency,
     RejectionPage,
     Statement,
     WalletTotals,
@@ -27,18 +28,33 @@ REJECTION_FIELDS: Final = (
 )
 
 
+class _EntryListing(PageOptions):
+    since: str | None
+    until: str | None
+    direction: Literal["debit", "credit"] | None
+    order: Literal["asc", "desc"] | None
+
+
 @click.command()
 @click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--at", help="Show the balance at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--sequence", type=click.IntRange(min=0), help="Show the balance at this sequence.")
 @CONSISTENCY
 @wallet_options
-def balance(wallet: Wallet, **query: Any) -> None:
+def balance(
+    wallet: Wallet,
+    account_id: str,
+    at: str | None,
+    sequence: int | None,
+    consistency: Consistency | None,
+) -> None:
     """Show an account's balance, now or at a point in time."""
-    if query["at"] is not None and query["sequence"] is not None:
+    if at is not None and sequence is not None:
         raise click.UsageError("Give --at or --sequence, not both.")
     wallet.show(
-        lambda client: client.account(**query),
+        lambda client: client.account(
+            account_id, at=at, sequence=sequence, consistency=consistency
+        ),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
     )
 
@@ -54,9 +70,18 @@ def balance(wallet: Wallet, **query: Any) -> None:
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
-def entries(wallet: Wallet, **page: Any) -> None:
+def entries(
+    wallet: Wallet, account_id: str, counterparty_id: str | None, **page: Unpack[_EntryListing]
+) -> None:
     """Show an account's statement, by default newest first."""
-    wallet.show_page(AsyncWalletClient.entries, "entries", page, statement_text)
+    wallet.show_page(
+        AsyncWalletClient.entries,
+        "entries",
+        statement_text,
+        account_id,
+        counterparty_id=or_omitted(counterparty_id),
+        **page,
+    )
 
 
 def statement_text(page: Statement) -> str:
@@ -75,9 +100,11 @@ def statement_text(page: Statement) -> str:
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
-def rejections(wallet: Wallet, **page: Any) -> None:
+def rejections(wallet: Wallet, account_id: str, **page: Unpack[PageOptions]) -> None:
     """Show an account's rejected payments and holds, newest first."""
-    wallet.show_page(AsyncWalletClient.rejections, "rejections", page, rejections_text)
+    wallet.show_page(
+        AsyncWalletClient.rejections, "rejections", rejections_text, account_id, **page
+    )
 
 
 def rejections_text(page: RejectionPage) -> str:
@@ -94,12 +121,14 @@ def rejections_text(page: RejectionPage) -> str:
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
-def account_changes(wallet: Wallet, **page: Any) -> None:
+def account_changes(wallet: Wallet, account_id: str, **page: Unpack[PageOptions]) -> None:
     """Show the changes of an account's settings, newest first.
 
     Seeing who made them needs the scope every-account.
     """
-    wallet.show_page(AsyncWalletClient.account_changes, "changes", page, account_changes_text)
+    wallet.show_page(
+        AsyncWalletClient.account_changes, "changes", account_changes_text, account_id, **page
+    )
 
 
 def account_changes_text(page: AccountChangePage) -> str:
@@ -132,13 +161,13 @@ def _setting_cell(settings: Mapping[str, Any], name: str) -> object:
 @click.option("--from", "since", help="First day (UTC), such as 2026-01-01, or an RFC 3339 time.")
 @click.option("--until", help="Last day (UTC), such as 2026-01-31, or an RFC 3339 time.")
 @wallet_options
-def statement(wallet: Wallet, **span: Any) -> None:
+def statement(wallet: Wallet, account_id: str, since: str | None, until: str | None) -> None:
     """Print a statement as CSV, with its opening and closing balance."""
     if wallet.as_json:
         raise click.UsageError("A statement is CSV. For JSON, use `ewallet entries --json`.")
 
     async def download(client: AsyncWalletClient) -> None:
-        async for chunk in client.statement_csv(**span):
+        async for chunk in client.statement_csv(account_id, since=since, until=until):
             click.echo(chunk, nl=False)
 
     wallet.request(download)

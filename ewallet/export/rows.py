@@ -278,7 +278,7 @@ def batch_of_rows(row_type: type[Row], rows: Sequence[Row]) -> pa.RecordBatch:
     return pa.RecordBatch.from_struct_array(pa.array(tuples, struct_type))
 
 
-def batch_of_columns(row_type: type[Row], row_count: int, /, **columns: Any) -> pa.RecordBatch:
+def batch_of_columns(row_type: type[Row], row_count: int, /, **columns: object) -> pa.RecordBatch:
     """Return a raw batch, given its columns by the names of their fields.
 
     A column is an Arrow array, a NumPy array of integers, or one value for all rows. A column that
@@ -328,7 +328,7 @@ def _integer_array(values: Numbers, arrow_type: pa.DataType, row_count: int) -> 
     return pa.Array.from_buffers(arrow_type, row_count, [no_nulls, pa.py_buffer(integers)])
 
 
-def with_columns(batch: pa.RecordBatch, **columns: Any) -> pa.RecordBatch:
+def with_columns(batch: pa.RecordBatch, **columns: object) -> pa.RecordBatch:
     """Return a raw batch in which some columns are replaced by sequences of values."""
     for name, values in columns.items():
         index = batch.schema.get_field_index(name)

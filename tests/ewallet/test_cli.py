@@ -1,11 +1,12 @@
 """The CLI rejects invalid usage and reports a missing wallet."""
 
+import inspect
 import re
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
-from typing import ClassVar
+from typing import Any, ClassVar, Unpack, get_args, get_origin, get_type_hints
 
 import click
 import pytest
@@ -65,6 +66,37 @@ def test_a_usage_error_has_a_one_line_message(line: str, sentence: str) -> None:
     result = CliRunner().invoke(main, line.split())
     assert result.exit_code == 2
     assert sentence in result.output
+
+
+def commands_of(command: click.Command) -> Iterator[click.Command]:
+    yield command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            subcommand = command.get_command(context, name)
+            assert subcommand is not None
+            yield from commands_of(subcommand)
+
+
+def test_every_command_declares_the_types_of_exactly_its_options() -> None:
+    """The type checker trusts these declarations, because it can't see click's decorators."""
+    for command in commands_of(main):
+        if command.callback is None:
+            continue
+        function = inspect.unwrap(command.callback)
+        declared = get_type_hints(function)
+        del declared["return"]
+        passed = {each.name for each in command.params if each.expose_value}
+        if declared.pop("wallet", None):
+            passed -= {"url", "timeout", "key", "ca_file", "as_json"}
+        if rest := inspect.getfullargspec(function).varkw:
+            rest_type = declared.pop(rest)
+            if get_origin(rest_type) is Unpack:
+                declared |= get_type_hints(*get_args(rest_type))
+            else:
+                declared |= dict.fromkeys(passed - declared.keys(), rest_type)
+        assert declared.keys() == passed, function.__name__
+        assert Any not in declared.values(), function.__name__
 
 
 def options_of(command: click.Command, *path: str) -> Iterator[tuple[list[str], click.Option]]:

@@ -14,7 +14,7 @@ from contracts.subjects import AUDIT_INBOX
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.verifier import verify
 from ewallet.cli.operator.connection import connected
-from ewallet.cli.operator.history import opened_history
+from ewallet.cli.operator.history import HistoryOptions, opened_history
 from ewallet_client import AsyncWalletClient
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, STALL_S_MAX, Bank, open_accounts
 from tests.system.commands import ewallet
@@ -55,7 +55,14 @@ async def test_a_reader_that_serves_other_accounts_or_totals_than_the_journal_is
 ) -> None:
     """The readers are right and the books are changed, which looks the same as the reverse."""
     await open_accounts(wallet.url)
-    source = {"data_dir": wallet.data, "nats_url": None}
+    source = HistoryOptions(
+        data_dir=wallet.data,
+        nats_url=None,
+        nats_password_file=None,
+        nats_ca_file=None,
+        backup=None,
+        timeline=None,
+    )
     async with opened_history("test", source) as history:
         result = await verify(history)
     await open_accounts(wallet.url, ["0-opened-after-the-cut"])

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypedDict, TypeVar
 
 import click
 import uvloop
@@ -39,6 +39,15 @@ and takes up to 9 s to replace a lost leader.
 _T = TypeVar("_T")
 
 
+class NatsOptions(TypedDict):
+    """The values of `nats_options`."""
+
+    data_dir: Path
+    nats_url: str | None
+    nats_password_file: str | None
+    nats_ca_file: str | None
+
+
 def nats_options(command: Function) -> Function:
     """Add the options that locate the NATS servers."""
     add_data_dir = setting(
@@ -53,7 +62,7 @@ def nats_options(command: Function) -> Function:
     return add_data_dir(add_url(add_password(add_ca_file(command))))
 
 
-def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
+def environment_of(role: Role, options: Mapping[str, object]) -> dict[str, str]:
     """Return a service's environment, with `options` added as EWALLET_* variables.
 
     Without a NATS URL, use the embedded wallet in the data folder. Raise click.UsageError if there
@@ -86,23 +95,28 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def marks_folder(servers: Mapping[str, Any]) -> Path | None:
+def marks_folder(servers: NatsOptions) -> Path | None:
     """Return the data folder whose high-water marks the journals must reach.
 
     The default folder is ignored with external servers, because it belongs to another wallet.
     """
-    data_dir: Path = servers["data_dir"]
+    data_dir = servers["data_dir"]
     return None if servers["nats_url"] and data_dir == _DATA_DIR else data_dir.expanduser()
 
 
 @asynccontextmanager
 async def connected(
-    name: str, servers: Mapping[str, Any], role: Role = Role.WRITER, **options: Any
+    name: str,
+    servers: Mapping[str, object],
+    role: Role = Role.WRITER,
+    *,
+    replicas: int = 1,
+    inbox: str | None = None,
 ) -> AsyncIterator[NatsBroker]:
     """Yield a connection with a role's permissions, to external servers or the embedded wallet.
 
-    `options` are passed to `infra.runtime.connection.connect`. Most commands need the writer role:
-    no other may change the API keys or read the coordinator's journal.
+    `servers` are options for `environment_of`. Most commands need the writer role: no other may
+    change the API keys or read the coordinator's journal.
     """
     settings = read_settings(ServerSettings, environment_of(role, servers))
     broker = await connect_to(
@@ -112,7 +126,8 @@ async def connected(
         reconnect_timeout_s=_OUTAGE_S_MAX,
         kind=RetryingBroker,
         distance=None,  # a move to a nearer server would only interrupt a command
-        **options,
+        replicas=replicas,
+        inbox=inbox,
     )
     try:
         yield broker

@@ -5,11 +5,11 @@ import secrets
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final, Unpack
 
 import click
 
-from ewallet.cli.operator.connection import connected, nats_options, run_command
+from ewallet.cli.operator.connection import NatsOptions, connected, nats_options, run_command
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.tables import render_table
 from infra.broker.slot_map import read_slot_map
@@ -59,7 +59,9 @@ def keys() -> None:
     "--expires", type=duration, help="Time until it expires, such as 90d; never if unset."
 )
 @nats_options
-def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **options: Any) -> None:
+def create_key(
+    name: str, scopes: tuple[str, ...], expires: int | None, **options: Unpack[NatsOptions]
+) -> None:
     """Create a key for the client NAME, and print it once.
 
     \b
@@ -98,7 +100,7 @@ def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **option
 
 @keys.command("list")
 @nats_options
-def list_keys(**options: Any) -> None:
+def list_keys(**options: Unpack[NatsOptions]) -> None:
     """Show all keys, without their secrets."""
 
     async def show() -> None:
@@ -112,7 +114,7 @@ def list_keys(**options: Any) -> None:
 @keys.command("revoke")
 @click.argument("key_id", metavar="KEY_ID")
 @nats_options
-def revoke_key(key_id: str, **options: Any) -> None:
+def revoke_key(key_id: str, **options: Unpack[NatsOptions]) -> None:
     """Revoke the key KEY_ID (see `ewallet keys list`) and close its connections."""
 
     def remove(known: list[ApiKey]) -> list[ApiKey]:
@@ -126,7 +128,7 @@ def revoke_key(key_id: str, **options: Any) -> None:
     click.echo(f"Key {key_id} is revoked.")
 
 
-def _change(change: Callable[[list[ApiKey]], list[ApiKey]], options: dict[str, Any]) -> None:
+def _change(change: Callable[[list[ApiKey]], list[ApiKey]], options: NatsOptions) -> None:
     """Update the stored keys."""
 
     async def work() -> None:

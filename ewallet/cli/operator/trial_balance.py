@@ -3,13 +3,13 @@
 import re
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 import click
 
 from contracts.timestamps import format_timestamp, parse_timestamp
 from ewallet.cli.escaping import escape_line
-from ewallet.cli.operator.sql import Tables, current_tables, table_options
+from ewallet.cli.operator.sql import TableOptions, Tables, current_tables, table_options
 from ewallet.export.trial_balance import TIME_ZONE_PATTERN, TIME_ZONE_RULE
 
 _WITH_TOTALS: Final = """
@@ -112,7 +112,7 @@ def trial_balance(
     roll_up: tuple[str, ...],
     booked_until: str | None,
     booked_after: str | None,
-    **options: Any,
+    **options: Unpack[TableOptions],
 ) -> None:
     """Show the trial balance of a period.
 
@@ -133,7 +133,7 @@ def trial_balance(
         "booked_until": booked_until,
     }
     period = {**common, "first_day": first_day.date()}
-    with current_tables(**options) as tables:
+    with current_tables(options) as tables:
         check_backup_covers(tables, period, booked_until or booked_after)
         if booked_after:
             tables.show(_LATE_ENTRIES, {**common, "booked_after": booked_after})

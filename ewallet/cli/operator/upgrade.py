@@ -2,13 +2,19 @@
 
 import asyncio
 import secrets
-from collections.abc import Collection, Mapping
-from typing import Any, Final
+from collections.abc import Collection
+from typing import Final, Unpack
 
 import click
 
 from contracts.versions import RELEASE
-from ewallet.cli.operator.connection import connected, environment_of, nats_options, run_command
+from ewallet.cli.operator.connection import (
+    NatsOptions,
+    connected,
+    environment_of,
+    nats_options,
+    run_command,
+)
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.nats.permissions import Role
@@ -27,6 +33,10 @@ _MONITOR_URL: Final = setting(
 _HEADER: Final = ("process", "address", "release", "state")
 
 
+class _Servers(NatsOptions):
+    nats_monitor_url: str
+
+
 @click.group()
 def upgrade() -> None:
     """Check and finalize a cluster's rolling upgrade.
@@ -39,7 +49,7 @@ def upgrade() -> None:
 @upgrade.command("status")
 @nats_options
 @_MONITOR_URL
-def show_status(**servers: Any) -> None:
+def show_status(**servers: Unpack[_Servers]) -> None:
     """Show the cluster version, each process's release, and what is left to do."""
     run_command(_show_status(servers))
 
@@ -53,7 +63,7 @@ def show_status(**servers: Any) -> None:
 )
 @nats_options
 @_MONITOR_URL
-def finalize(gone: tuple[str, ...], **servers: Any) -> None:
+def finalize(gone: tuple[str, ...], **servers: Unpack[_Servers]) -> None:
     """Turn this release's new features on. Afterwards, only a restore rolls it back.
 
     Exits with 78, and changes nothing, while a process or a NATS configuration of another release
@@ -62,7 +72,7 @@ def finalize(gone: tuple[str, ...], **servers: Any) -> None:
     run_command(_finalize(gone, servers))
 
 
-async def _show_status(servers: Mapping[str, Any]) -> None:
+async def _show_status(servers: _Servers) -> None:
     name = _connection_name()
     async with connected(name, servers) as broker:
         active = await read_cluster_version(broker)
@@ -85,7 +95,7 @@ async def _show_status(servers: Mapping[str, Any]) -> None:
         click.echo("No upgrade is under way.")
 
 
-async def _finalize(gone: Collection[str], servers: Mapping[str, Any]) -> None:
+async def _finalize(gone: Collection[str], servers: _Servers) -> None:
     name = _connection_name()
     async with connected(name, servers) as broker:
         partition_count = (await read_slot_map(broker)).partition_count
@@ -107,7 +117,7 @@ def _connection_name() -> str:
     return f"upgrade-{secrets.token_hex(6)}"
 
 
-async def _census(own_name: str, servers: Mapping[str, Any]) -> Census:
+async def _census(own_name: str, servers: _Servers) -> Census:
     """Take a census of the cluster to which this command is connected. Raise FatalError."""
     monitor_urls = environment_of(Role.WRITER, servers)["EWALLET_NATS_MONITOR_URL"]
     return await asyncio.to_thread(take_census, monitor_urls, own_name)
