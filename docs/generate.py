@@ -27,8 +27,8 @@ ERRORS: Final = """\
 # Error codes
 
 Every unsuccessful request gets a problem document (RFC 9457) with a stable `code`. It has
-`"decided": true` if the ledger rejected the request: its transaction id has paid nothing, and never
-will. After any other error, an earlier request may have paid.
+`"decided": true` if the ledger rejected the request: its transaction id has paid nothing from the
+first payer's account, and never will. After any other error, an earlier request may have paid.
 
 This page is generated from `proxy/problems.py` by `make docs`.
 

@@ -204,3 +204,8 @@ async def test_a_table_has_the_balances_of_the_wallet_though_its_program_is_kill
                     await asyncio.sleep(0.05)
                     rows = await database.fetch("SELECT account_id, balance FROM wallet_balances")
                     table = {row["account_id"]: int(100 * row["balance"]) for row in rows}
+
+    guide = (ROOT / "docs" / "guide" / "accounts.md").read_text()
+    [query] = [line for line in guide.splitlines() if "FROM wallet_balances" in line]
+    listed = [wanted[row["account_id"]] for row in await database.fetch(query)]
+    assert listed == sorted(wanted.values(), reverse=True)

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
 from contracts.timestamps import format_timestamp
-from ewallet_client import AsyncWalletClient, WalletClient
+from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from infra.backup.locations import Folder
 from infra.backup.timeline import timelines_with_cuts
 from tests.ewallet.backup.growing_wallet import stored
@@ -126,6 +126,47 @@ async def test_a_pages_python_needs_only_its_first_commands(name: str, tmp_path:
         printed = await asyncio.to_thread(paste, Terminal(tmp_path, wallet.url), examples)
         assert printed.endswith(ending)
         assert await available(wallet.url, "alice") == amount
+
+
+def test_the_guides_two_limits_both_hold_to_the_cent(stack: Stack) -> None:
+    [example] = [each for each in examples_of("accounts") if "mia@month" in each.code]
+    stack.start("--test-clock=2024-01-01T12:00:00Z")
+    with WalletClient(stack.url) as wallet:
+        wallet.open_account("shop", "USD", "unlimited")
+        names: dict[str, Any] = {"wallet": wallet}
+        exec(example.code, names)  # noqa: S102 - our own page
+        wallet.transfer("shop", "mia", "5000.00", "USD", "top-up")
+        allowances = {"01-02": 300, "01-03": 300, "01-04": 300, "01-31": 100, "02-01": 300}
+        for day, allowance in allowances.items():
+            wallet.move_clock(f"2024-{day}T12:00:00Z")
+            with pytest.raises(RejectedError, match="spending_limit_exceeded"):
+                names["pay"](f"{allowance}.01", f"above-{day}")
+            names["pay"](f"{allowance}.00", day)
+        assert wallet.account("mia")["balance"] == "3700.00"
+
+
+async def test_a_debtor_cannot_borrow_again_while_her_credit_line_is_withdrawn() -> None:
+    [example] = [each for each in examples_of("accounts") if "on-credit" in each.code]
+    *until_frozen, repay, lower = example.code.splitlines()
+
+    def withdraw(wallet: WalletClient) -> None:
+        def run(*lines: str) -> None:
+            exec("\n".join(lines), {"wallet": wallet})  # noqa: S102 - our own page
+
+        wallet.open_account("shop", "USD")
+        run(*until_frozen)
+        wallet.transfer("shop", "lena", "30.00", "USD", "instalment")
+        with pytest.raises(RejectedError, match="freeze the account until it has repaid"):
+            run(lower)
+        with pytest.raises(RejectedError, match="from_account_not_open"):
+            wallet.transfer("lena", "shop", "30.00", "USD", "again")
+        run(repay.replace("100.00", "70.00"), lower)
+        with pytest.raises(RejectedError, match="insufficient_funds"):
+            wallet.transfer("lena", "shop", "0.01", "USD", "afterwards")
+
+    async with run_wallet() as running:
+        with WalletClient(running.url) as wallet:
+            await asyncio.to_thread(withdraw, wallet)
 
 
 def test_the_pages_work_one_after_the_other_in_one_wallet(stack: Stack, tmp_path: Path) -> None:

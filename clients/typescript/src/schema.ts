@@ -3726,7 +3726,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `account_changed`: The account was modified concurrently, so this update was not applied. Fetch the account, and retry the update if it is still appropriate. `account_in_use`: The account was not updated. To be closed, it must have a balance of 0, no open holds and no unfinished transfers. Its overdraft limit must cover its balance and holds. */
+            /** @description `account_changed`: The account was modified concurrently, so this update was not applied. Fetch the account, and retry the update if it is still appropriate. `account_in_use`: The account was not updated. To be closed, it must have a balance of 0, no open holds and no unfinished transfers. Its overdraft limit must cover its balance and holds. To withdraw an overdraft that is in use, freeze the account until it has repaid, and then lower the limit. */
             409: {
                 headers: {
                     [name: string]: unknown;

@@ -90,6 +90,14 @@ async def test_a_sellers_refund_that_release_2_2_allowed_is_replayed(gateway: Ga
     assert (again.rejection, again.sequence) == (None, first.sequence)
 
 
+async def test_two_payees_cannot_return_credit_under_the_same_id(gateway: Gateway) -> None:
+    for payee, expected in ((SHOP, None), (FEES, Rejection.IDEMPOTENCY_CONFLICT)):
+        request = refund(PLATFORM, payee, CountedRefund(ANN, "drawn", ()), "refund-1")
+        result = await result_of(gateway, request, wait_ms=5_000)
+        assert result is not None
+        assert result.rejection is expected
+
+
 async def test_a_failed_lookup_of_the_owner_rejects_nothing(gateway: Gateway) -> None:
     async def losing_account_queries(partition: int, query: Query) -> Response:
         if isinstance(query, AccountQuery):
