@@ -106,6 +106,24 @@ def test_ids_fit_where_there_is_room_and_long_ones_keep_both_ends(
         assert re.fullmatch("customer-0.*credit", cell.evaluate(VISIBLE_TEXT))
 
 
+GAP_BEFORE_AMOUNT: Final = """(row) => {
+  const amount = row.querySelector(".num:not(.wide)").getBoundingClientRect();
+  return amount.left - row.querySelector(".with, .to").getBoundingClientRect().right;
+}"""
+
+
+def test_an_id_that_ends_in_digits_stays_apart_from_its_amount_on_a_phone(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer = wallet.open("digits-payer-7f3a9c1e2b139799", "1000")
+    payee = wallet.open("digits-payee-5d41402abc4b2a76b9719d911017c592139800")
+    wallet.pay(payer, payee, "955.00", "apart")
+    visit.page.set_viewport_size({"width": 390, "height": 800})
+    for address in ("find/apart", "find/digits-paye", f"accounts/{payer}"):
+        row = visit.go(address).locator(".lines tr").filter(has_text=payee)
+        assert row.evaluate(GAP_BEFORE_AMOUNT) >= 24, address
+
+
 def test_a_transfer_is_made_with_the_keyboard_alone(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("keys-payer", "1000"), wallet.open("keys-payee")
     page = visit.go()
