@@ -12,10 +12,14 @@ import os
 import re
 import sys
 import threading
+from concurrent.futures import Future, wait
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Final
+
+from infra.storage.daemon_threads import DaemonThreads
 
 LOG_FORMATS: Final = ("text", "json")
 
@@ -36,6 +40,9 @@ _CREDENTIALS: Final = re.compile(
 """Defence in depth: our own records hold no credentials, but an exception's text might."""
 
 _CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028\u2029]")
+
+_WRITE_S_MAX: Final = 0.1
+_FLUSH_S_MAX: Final = 10.0
 
 _log = logging.getLogger(__name__)
 
@@ -99,6 +106,40 @@ def _redact(value: Any) -> Any:
     return _CREDENTIALS.sub("[redacted]", value) if isinstance(value, str) else value
 
 
+class _StderrHandler(logging.Handler):
+    """Writes in a thread, so that a stalled disk or a full pipe doesn't block the event loop.
+
+    The caller waits briefly for its line, so a crash normally loses none. During a stall, lines
+    are queued without a wait, and dropped once the thread's queue is full.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._thread = DaemonThreads(1, "log")
+        self._last_write: Future[None] | None = None
+
+    def emit(self, record: logging.LogRecord) -> None:
+        is_stalled = self._last_write is not None and not self._last_write.done()
+        try:
+            line = f"{self.format(record)}\n".encode(errors="backslashreplace")
+            with suppress(OSError):  # the queue is full
+                self._last_write = self._thread.submit(_write_to_stderr, line)
+                wait([self._last_write], 0 if is_stalled else _WRITE_S_MAX)
+        except Exception:  # noqa: BLE001  # like any handler, it must not fail its caller
+            self.handleError(record)
+
+    def flush(self) -> None:
+        if self._last_write:
+            wait([self._last_write], _FLUSH_S_MAX)
+
+
+def _write_to_stderr(data: bytes) -> None:
+    """Bypass `sys.stderr`, because Python aborts if a thread holds that stream's lock at exit."""
+    while data:
+        written = os.write(sys.stderr.fileno(), data)
+        data = data[written:]
+
+
 def set_up_logs(service: str, log_format: str | None) -> None:
     """Send all records, warnings and uncaught exceptions to stderr. The default format is text.
 
@@ -106,7 +147,7 @@ def set_up_logs(service: str, log_format: str | None) -> None:
     """
     if logging.getLogger().handlers:
         return
-    handler = logging.StreamHandler()
+    handler = _StderrHandler()
     handler.setFormatter(LogFormatter(service, is_json=log_format == "json"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     logging.captureWarnings(capture=True)
@@ -134,6 +175,8 @@ def report_fatal(service: str, message: str, log_format: str | None) -> None:
     if log_format == "json":
         _log.critical("%s", message)
     else:
+        for handler in logging.getLogger().handlers:
+            handler.flush()
         sys.stderr.write(f"{service}: {_redact(message)}\n")
 
 

@@ -7,10 +7,13 @@ from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+
+_WAITING_MAX: Final = 10_000
+"""While all threads hang, even the calls that were cancelled stay in the queue."""
 
 
 class DaemonThreads(Executor):
@@ -21,7 +24,9 @@ class DaemonThreads(Executor):
         self._calls = SimpleQueue[tuple[Future[Any], Callable[[], Any]]]()
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
-        """Queue a call. Only one thread may submit."""
+        """Queue a call, from one thread at a time. Raise OSError if the queue is full."""
+        if self._calls.qsize() >= _WAITING_MAX:
+            raise OSError("too many operations are waiting for storage that doesn't respond")
         future = Future[_T]()
         self._calls.put((future, partial(fn, *args, **kwargs)))
         if self._unstarted:
