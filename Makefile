@@ -223,6 +223,10 @@ stale-reads: $(DEV)   ## provoke stale reads on such a cluster, with one and fou
 	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 1 $(OPTIONS)
 	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 4 $(OPTIONS)
 
+.PHONY: disk-faults
+disk-faults: $(DEV)   ## power cuts and frozen disks under one wallet; needs root, FUSE, and mkfs for ext4, XFS and Btrfs
+	unshare --mount $(BIN)/pytest -m external tests/disks $(OPTIONS)
+
 .PHONY: s3
 s3: $(DEV)            ## the archive and backups against a real S3 server, which is installed if missing
 	tests/provide-program weed seaweedfs=4.18

@@ -156,6 +156,18 @@ CHECKS: Final = {
     ),
     **{phase: Check(f".ci/run {phase}", needs) for phase, needs in _PHASES.items()},
     "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
+    "disk-faults": Check(
+        "make disk-faults",
+        (
+            prerequisites.root,
+            prerequisites.loop_device,
+            prerequisites.file_systems,
+            installed("fsfreeze", "util-linux"),
+            installed("mkfs.ext4", "e2fsprogs"),
+            installed("mkfs.xfs", "xfsprogs"),
+            installed("mkfs.btrfs", "btrfs-progs"),
+        ),
+    ),
     "availability": Check(
         'make availability OPTIONS="--trials 1"',
         _HOSTS,

@@ -85,9 +85,10 @@ def durability_warning(version: ServerVersion) -> str | None:
     if version >= _DURABLE_VERSION_MIN:
         return None
     return (
-        f"nats-server {version} acknowledges writes to a new file without syncing its folder, so a"
-        " power cut can lose the latest payments. Install nats-server"
-        f" {_DURABLE_VERSION_MIN} or newer, and name it with EWALLET_NATS_SERVER."
+        f"nats-server {version} acknowledges writes to a new file without syncing its folder. On"
+        " file systems other than ext4, XFS and Btrfs, a power cut may lose the latest payments."
+        f" Install an official nats-server {_DURABLE_VERSION_MIN} or newer, and name it with"
+        " EWALLET_NATS_SERVER."
     )
 
 

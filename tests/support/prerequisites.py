@@ -102,6 +102,14 @@ def loop_device() -> Iterator[str]:
         yield f"No loop device is available. As root, run `modprobe loop`. ({failure})"
 
 
+def file_systems() -> Iterator[str]:
+    listing = Path("/proc/filesystems")
+    loaded = listing.read_text().split() if listing.exists() else []
+    for name in ("fuse", "ext4", "xfs", "btrfs"):
+        if name not in loaded:
+            yield f"The kernel has not loaded {name}. As root, run `modprobe {name}`."
+
+
 def disk_space() -> Iterator[str]:
     chosen = read_settings().folder
     for folder in [chosen] if chosen else [REPOSITORY, Path(tempfile.gettempdir())]:
