@@ -25,12 +25,13 @@ from ewallet.backup.service.copier_messages import (
     StoreTail,
 )
 from ewallet.history.running import Growth, Round
-from ewallet.history.stored_cuts import Cut, StoredTail, random_id
+from ewallet.history.stored_cuts import Cut, StoredTail
 from infra.backup.archive import in_archive_thread
 from infra.backup.locations import Location
 from infra.backup.timeline import seal, tail_name
 from infra.broker.port import Broker, BrokerError
 from infra.runtime.process import FatalError
+from infra.runtime.random_ids import IdSource, random_id
 
 _log = logging.getLogger(__name__)
 
@@ -112,7 +113,14 @@ class GroupCopiers:
     """All copiers of a location, as one `Copier` during a `session`. Steps raise CopierError."""
 
     def __init__(
-        self, broker: Broker, location: Location, secret: str, count: int, copy_id: str = OWN_COPY
+        self,
+        broker: Broker,
+        location: Location,
+        secret: str,
+        count: int,
+        copy_id: str = OWN_COPY,
+        *,
+        new_id: IdSource = random_id,
     ) -> None:
         self.missing_parts: int | None = None
         """The number of holes, or None until one is found or all copiers have looked."""
@@ -123,6 +131,7 @@ class GroupCopiers:
         self._secret = secret
         self._count = count
         self._copy_id = copy_id
+        self._new_id = new_id
         self._groups: list[range] = []
         self._copiers: list[RemoteCopier] = []
         self._session = ""
@@ -149,7 +158,7 @@ class GroupCopiers:
         for copier in self._copiers:
             if copier not in self._failed:
                 copier.delay = ""
-        self._session = random_id()
+        self._session = self._new_id()
         self._failed = set()
         name = tail_name(timeline, number, self._session)
         await in_archive_thread(self._location.create, name, seal(self._secret, name, b""))

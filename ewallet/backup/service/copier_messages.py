@@ -23,7 +23,8 @@ from msgspec import Struct
 
 from ewallet.backup.service.copier import Ends
 from ewallet.history.running import Growth, Round
-from ewallet.history.stored_cuts import Cut, RandomId, StoredTail
+from ewallet.history.stored_cuts import Cut, StoredTail
+from infra.runtime.random_ids import RandomId
 
 LONG_POLL_S: Final = 1.0
 

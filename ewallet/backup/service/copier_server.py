@@ -26,13 +26,14 @@ from ewallet.backup.service.copier_messages import (
     StoreTail,
 )
 from ewallet.backup.service.cut_writer import Limits
-from ewallet.history.stored_cuts import Cut, random_id, store_tail
+from ewallet.history.stored_cuts import Cut, store_tail
 from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.locations import Location
 from infra.backup.timeline import BrokenSealError, tail_name, unseal
 from infra.broker.port import Broker
 from infra.recovery.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
+from infra.runtime.random_ids import IdSource, random_id
 
 _log = logging.getLogger(__name__)
 
@@ -73,6 +74,7 @@ class CopierServer:
         archive: Archive | None = None,
         data_dir: Path | None = None,
         missing_parts: Callable[[], int | None] = lambda: None,
+        new_id: IdSource = random_id,
     ) -> None:
         """`missing_parts` returns that field of a response. For the rest, see `CutWriter`."""
         self.cut: Cut | None = None
@@ -90,7 +92,8 @@ class CopierServer:
         self._archive = archive
         self._data_dir = data_dir
         self._missing_parts = missing_parts
-        self._id = random_id()
+        self._new_id = new_id
+        self._id = new_id()
         self._clock = asyncio.get_running_loop().time
         self._sessions: dict[str, _Session] = {}
         self._logged = ""
@@ -168,7 +171,7 @@ class CopierServer:
             case StoreTail(number, after), JournalCopier() as copier:
                 journals = {n: each.after(after.get(n, 0)) for n, each in copier.journals().items()}
                 tail = await in_archive_thread(
-                    store_tail, self._location, session.timeline, number, journals
+                    store_tail, self._location, session.timeline, number, self._new_id(), journals
                 )
                 return CopierResponse(self._id, tail=tail)
             case _:
@@ -187,6 +190,7 @@ class CopierServer:
             secret=self._secret,
             concurrent_parts=self._limits.concurrent_parts,
             on_progress=partial(self._note_progress, session),
+            new_id=self._new_id,
         )
         session.copier = await session.stack.enter_async_context(opening)
 
