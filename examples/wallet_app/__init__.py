@@ -2,10 +2,11 @@
 
 customers   sign-up, passwords and sessions
 payments    top-ups, payments to friends, refunds and withdrawals: all that moves money
+ledger      the writes to the wallet, which are repeated after a restore
 history     a customer's statement, with names and notes
 tokens      lets a browser watch its own account
 server      the HTTP routes
 static/     the page
 pretend     stands in for a card processor and a bank
-__main__    starts a wallet and the app on this machine
+__main__    starts the app, on a wallet of its own or on an existing one
 """

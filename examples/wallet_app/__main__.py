@@ -1,4 +1,4 @@
-"""Starts a wallet with authentication, and the app on top of it: `make app`."""
+"""Starts the app, on a wallet of its own (`make app`) or on an existing one (`--wallet-url`)."""
 
 import argparse
 import asyncio
@@ -7,6 +7,7 @@ import os
 import secrets
 import signal
 import sqlite3
+import ssl
 import subprocess
 import sys
 import time
@@ -14,12 +15,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from aiohttp import web
+from aiohttp import ClientError, ClientSession, ClientTimeout, web
 
-from ewallet.host.parent_death import die_with
-from ewallet_client import AsyncWalletClient
+from ewallet_client import AsyncWalletClient, WalletError
 
 from .customers import Customers
+from .ledger import Ledger
 from .payments import Payments
 from .pretend import PretendProvider
 from .server import Server
@@ -27,7 +28,10 @@ from .tokens import AUDIENCE, ISSUER, Tokens
 
 HOST = "127.0.0.1"
 EWALLET = (sys.executable, "-m", "ewallet")
+TIMEOUT_S = 10
+RETRY_S = 2
 SCOPES = ("read", "open", "issue", "transfer", "every-account")
+CREATE_KEY = ("keys", "create", "app", *(f"--scope={each}" for each in SCOPES))
 OTHER_PORTS = 'If a port is in use, run: make app OPTIONS="--port 9000 --wallet-port 9001"'
 
 
@@ -36,47 +40,93 @@ def main(options: argparse.Namespace) -> None:
     os.umask(0o077)  # only this user may read the secrets and the databases
     folder = options.data_dir.resolve()
     folder.mkdir(parents=True, exist_ok=True)
+    # The start repeats the folder's payments, which must never reach another wallet.
+    wants_own_wallet = options.wallet_url is None
+    if (folder / "app.db").exists() and (folder / "wallet").exists() != wants_own_wallet:
+        sys.exit(f"{folder} belongs to another wallet. Check --wallet-url and --data-dir.")
     # A browser keeps the cookies of these two apart, so each can have its own customer.
     origins = [f"http://{HOST}:{options.port}", f"http://localhost:{options.port}"]
     signing_key = stored(folder / "signing-key", lambda: secrets.token_bytes(32))
     tokens = Tokens(signing_key, options.token_seconds)
     (folder / "jwks.json").write_text(tokens.public_keys())
-
-    # The user's own settings could name a real wallet, or its backup.
-    settings = {name: value for name, value in os.environ.items() if "EWALLET_" not in name}
-    settings |= {
-        "EWALLET_DATA_DIR": str(folder / "wallet"),
-        "EWALLET_HTTP_PORT": str(options.wallet_port),
+    settings = {
         "EWALLET_AUTH": "1",
         "EWALLET_JWT_ISSUER": ISSUER,
         "EWALLET_JWT_AUDIENCE": AUDIENCE,
         "EWALLET_JWT_KEYS": str(folder / "jwks.json"),
         "EWALLET_HTTP_ORIGINS": ",".join(origins),
     }
-    print(f"Starting a wallet. All data is in {folder}")
-    with running_wallet(settings, folder / "wallet.log"):
-        key = stored(folder / "api-key", lambda: create_key(settings))
-        address = f"{HOST}:{options.wallet_port}"
-        wallet = AsyncWalletClient(f"http://{address}", key=key.decode().strip())
-        db = connect(folder / "app.db")
-        db.executescript((Path(__file__).parent / "schema.sql").read_text())
-        cards = PretendProvider(connect(folder / "pretend-cards.db"))
-        bank = PretendProvider(connect(folder / "pretend-bank.db"))
-        payments = Payments(db, wallet, cards, bank)
-        subscribe_url = f"ws://{address}/wallet/subscribe"
-        server = Server(Customers(db, wallet), payments, tokens, origins, subscribe_url)
-        asyncio.run(serve(server, options.port))
+    if wants_own_wallet:
+        with own_wallet(settings, folder, options.wallet_port) as key:
+            asyncio.run(run(options, f"http://{HOST}:{options.wallet_port}", key, tokens, origins))
+        return
+
+    settings["EWALLET_JWT_KEYS"] = "/etc/ewallet/jwks.json"
+    print(f"The wallet needs a copy of {folder / 'jwks.json'}, and these settings:")
+    print(*(f"{name}={value}" for name, value in settings.items()), sep="\n")
+    print("The app needs a key from: ewallet", *CREATE_KEY, flush=True)
+    key = os.environ.get("EWALLET_KEY", "").strip()
+    if not key:
+        sys.exit("Set EWALLET_KEY to that key, and start the app again.")
+    asyncio.run(run(options, options.wallet_url.rstrip("/"), key, tokens, origins))
+
+
+async def run(
+    options: argparse.Namespace, url: str, key: str, tokens: Tokens, origins: list[str]
+) -> None:
+    """Bring the wallet at `url` up to date, in case it was restored, and only then serve."""
+    scopes = await scopes_of(key, "API key", url, options.ca_file)
+    if missing := [each for each in SCOPES if each not in scopes]:
+        sys.exit(f"The API key lacks these scopes: {', '.join(missing)}. Create a new key.")
+    await scopes_of(tokens.sign("nobody"), "tokens", url, options.ca_file)
+
+    db = connect(options.data_dir / "app.db")
+    db.executescript((Path(__file__).parent / "schema.sql").read_text())
+    wallet = AsyncWalletClient(url, key=key, ca_file=options.ca_file, timeout_s=TIMEOUT_S)
+    ledger = Ledger(db, wallet)
+    cards = PretendProvider(connect(options.data_dir / "pretend-cards.db"))
+    bank = PretendProvider(connect(options.data_dir / "pretend-bank.db"))
+    payments = Payments(db, ledger, cards, bank)
+    try:
+        await payments.open_accounts()
+        await ledger.repeat_writes()
+    except WalletError as error:
+        sys.exit(f"The wallet is not up to date, so the app did not start: {error}")
+    print("Repeated the app's writes, in case the wallet has lost any.")
+    if options.repeat_only:
+        return
+    await payments.settle_pending()
+    subscribe_url = f"ws{url.removeprefix('http')}/wallet/subscribe"
+    server = Server(Customers(db, ledger), payments, tokens, origins, subscribe_url)
+    await serve(server, options.port)
+
+
+async def scopes_of(secret: str, name: str, url: str, ca_file: str | None) -> set[str]:
+    """Return the scopes of a key or a token. Exit if the wallet rejects it."""
+    headers = {"Authorization": f"Bearer {secret}"}
+    try:
+        tls = ssl.create_default_context(cafile=ca_file)
+        async with ClientSession(timeout=ClientTimeout(TIMEOUT_S), trust_env=True) as http:
+            response = await http.get(f"{url}/session", headers=headers, ssl=tls)
+            session = await response.json()
+    except (ClientError, OSError) as error:
+        sys.exit(f"Can't reach {url}. Check --wallet-url and --ca-file. {error}")
+    if not response.ok:
+        sys.exit(f"The wallet rejects the app's {name}: {session['detail']}")
+    return set(session["scopes"])
 
 
 async def serve(server: Server, port: int) -> None:
     """Serve the app on loopback, and settle its pending payments."""
-    await server.payments.open_accounts()
     runner = web.AppRunner(server.application())
     await runner.setup()
     try:
         await web.TCPSite(runner, HOST, port).start()
-        print(f"The app is ready. Open {server.origins[0]}, and {server.origins[1]} for a friend.")
-        await server.payments.keep_settling()
+        mine, friends = server.origins
+        print(f"The app is ready. Open {mine}, and {friends} for a friend.", flush=True)
+        while True:
+            await asyncio.sleep(RETRY_S)
+            await server.payments.settle_pending()
     except OSError as error:
         sys.exit(f"{error}\n{OTHER_PORTS}")
     finally:
@@ -84,8 +134,17 @@ async def serve(server: Server, port: int) -> None:
 
 
 @contextmanager
-def running_wallet(settings: dict[str, str], log: Path) -> Iterator[None]:
-    """Run `ewallet up` during the block. In production, the wallet is a service of its own."""
+def own_wallet(needed: dict[str, str], folder: Path, port: int) -> Iterator[str]:
+    """Run `ewallet up` with the needed settings during the block, and yield an API key."""
+    try:
+        from ewallet.host.parent_death import die_with  # noqa: PLC0415 - a copy has only the client
+    except ImportError:
+        sys.exit("Name a running wallet with --wallet-url.")
+    # The user's own settings could name a real wallet, or its backup.
+    settings = {name: value for name, value in os.environ.items() if "EWALLET_" not in name}
+    settings |= needed | {"EWALLET_DATA_DIR": f"{folder}/wallet", "EWALLET_HTTP_PORT": str(port)}
+    print(f"Starting a wallet. All data is in {folder}")
+    log = folder / "wallet.log"
     with log.open("w") as output:
         process = subprocess.Popen(
             [*EWALLET, "up", "--proxies=1"],
@@ -100,7 +159,7 @@ def running_wallet(settings: dict[str, str], log: Path) -> Iterator[None]:
             if process.poll() is not None:
                 sys.exit(f"The wallet did not start:\n{log.read_text()}{OTHER_PORTS}")
             time.sleep(0.1)
-        yield
+        yield stored(folder / "api-key", lambda: create_key(settings)).decode().strip()
     finally:
         process.terminate()
         process.wait()
@@ -108,7 +167,7 @@ def running_wallet(settings: dict[str, str], log: Path) -> Iterator[None]:
 
 def create_key(settings: dict[str, str]) -> bytes:
     """Create the app's API key, which can pay from every account."""
-    command = [*EWALLET, "keys", "create", "app", *(f"--scope={each}" for each in SCOPES)]
+    command = [*EWALLET, *CREATE_KEY]
     created = subprocess.run(command, env=settings, capture_output=True, check=False)
     if created.returncode != 0:
         sys.exit(f"The app's key could not be created: {created.stderr.decode()}")
@@ -137,7 +196,10 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, default=".ewallet-app", help="holds all data")
     parser.add_argument("--port", type=int, default=8000, help="the app's port")
-    parser.add_argument("--wallet-port", type=int, default=8001, help="the wallet's port")
+    parser.add_argument("--wallet-port", type=int, default=8001, help="its own wallet's port")
+    parser.add_argument("--wallet-url", help="an existing wallet, whose key is in EWALLET_KEY")
+    parser.add_argument("--ca-file", help="that wallet's CA, if the system doesn't trust it")
+    parser.add_argument("--repeat-only", action="store_true", help="repeat lost writes, and exit")
     parser.add_argument("--token-seconds", type=int, default=300, help="a token's lifetime")
     logging.basicConfig(format="%(levelname)s %(message)s")
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))

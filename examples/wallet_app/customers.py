@@ -8,10 +8,8 @@ import time
 from dataclasses import dataclass
 from uuid import uuid4
 
-from ewallet_client import AsyncWalletClient
-
 from .errors import InvalidRequestError
-from .payments import CURRENCY
+from .ledger import Ledger
 from .tokens import owner_of
 
 SESSION_S = 24 * 60 * 60
@@ -22,7 +20,7 @@ class Customers:
     """The app's customers."""
 
     db: sqlite3.Connection
-    wallet: AsyncWalletClient
+    ledger: Ledger
 
     async def sign_up(self, name: str, password: str, utc_offset: str) -> str:
         """Create a customer at an offset such as "+09:00", and return her account's id."""
@@ -33,12 +31,11 @@ class Customers:
         password_hash = await hash_password(password, salt)
         # The account comes first, so a crash leaves at worst an empty account that nobody knows.
         account_id = f"customers:{uuid4()}"
-        await self.wallet.open_account(
+        await self.ledger.open_account(
             account_id,
-            CURRENCY,
             owner=owner_of(account_id),
-            max_balance="2000.00",
-            spending_limit={"amount": "500.00", "per": "day", "utc_offset": utc_offset},
+            max_balance="2000",
+            spending_limit={"amount": "500", "per": "day", "utc_offset": utc_offset},
         )
         try:
             row = (account_id, name, salt, password_hash)
@@ -73,8 +70,11 @@ class Customers:
         return secret
 
     def in_session(self, secret: str) -> str | None:
-        """Return the id of a session's account, or None if there is no such session."""
-        query = "SELECT account_id FROM sessions WHERE secret_hash = ? AND expires_at > ?"
+        """Return the id of a session's account, or None if the session or its customer is gone."""
+        query = """
+            SELECT account_id FROM sessions JOIN customers USING (account_id)
+            WHERE secret_hash = ? AND expires_at > ?
+        """
         session = self.db.execute(query, [hash_secret(secret), time.time()]).fetchone()
         return session["account_id"] if session else None
 

@@ -7,13 +7,15 @@ from .customers import Customers
 from .payments import Payments
 
 LINES = 50
+NOT_COMPLETED = ("pending", "review", "failed")
+ALL_STATES = (*NOT_COMPLETED, "completed")
 
 
 async def history(customers: Customers, payments: Payments, me: str) -> list[dict[str, Any]]:
     """Return the latest lines, newest first. Only a line that moved money has a `direction`."""
     # Read first, so that a payment that completes meanwhile is in at least one of the two lists.
-    not_completed = payments.not_completed(me, LINES)
-    statement = await payments.wallet.entries(me, limit=LINES)
+    not_completed = requests(customers, payments, me, NOT_COMPLETED)
+    statement = await payments.ledger.wallet.entries(me, limit=LINES)
     entries = statement["entries"]
     refunded = {each["refund_of"]["transaction_id"] for each in entries if "refund_of" in each}
     lines = []
@@ -28,13 +30,22 @@ async def history(customers: Customers, payments: Payments, me: str) -> list[dic
         lines.append(line)
 
     booked = {entry["transaction_id"] for entry in entries}
-    for payment in not_completed:
-        if payment["id"] not in booked:
+    lines += [line for line in not_completed if line["id"] not in booked]
+    return sorted(lines, key=lambda line: line["at"], reverse=True)
+
+
+def requests(
+    customers: Customers, payments: Payments, me: str, states: tuple[str, ...] = ALL_STATES
+) -> list[dict[str, Any]]:
+    """Return lines for her own latest requests, newest first, without asking the wallet."""
+    lines = []
+    for state in states:  # each has its own limit, so that failures push nothing else out
+        for payment in payments.latest(me, state, LINES):
             line = describe(payment)
             line["name"] = customers.name_of(payment["payee"])
             line["at"] = payment["created_at"]
             lines.append(line)
-    return sorted(lines, key=lambda line: line["at"], reverse=True)[:LINES]
+    return sorted(lines, key=lambda line: line["at"], reverse=True)
 
 
 def describe(payment: Row | None) -> dict[str, Any]:

@@ -6,7 +6,7 @@ again from the start. Two runs at once are safe too.
 
     pending ──▶ completed
             ├─▶ failed     the payer has her money
-            └─▶ review     a person must look at it
+            └─▶ review     a person must decide; until then, its customer can't pay
 """
 
 import asyncio
@@ -17,19 +17,18 @@ from decimal import Decimal
 from sqlite3 import Row
 from typing import Literal
 
-from ewallet_client import AsyncWalletClient, ConflictError, RejectedError, WalletError
-from ewallet_client.types import RefundOf
+from ewallet_client import ConflictError, WalletError
 
-from .errors import InvalidRequestError
+from .errors import DeclinedError, InvalidRequestError, StuckError
+from .ledger import CURRENCY, Ledger
 from .pretend import Behaviour, PretendProvider
 
 log = logging.getLogger(__name__)
 
-CURRENCY = "USD"
+OWNER = "app"  # the default is the API key's name, which may change
 CARDS = "app:cards"
 CLEARING = "app:clearing"
 BANK = "app:bank"
-RETRY_S = 2
 
 
 @dataclass
@@ -45,33 +44,32 @@ class Order:
     pretend: Behaviour | None = None
 
 
-class DeclinedError(Exception):
-    """A definite no from the wallet, the card processor or the bank. The message is a code."""
-
-
-class StuckError(Exception):
-    """The wallet won't let a withdrawal leave the clearing account. The message is its code."""
-
-
 @dataclass
 class Payments:
     """Records payments, and carries each out exactly once."""
 
     db: sqlite3.Connection
-    wallet: AsyncWalletClient
+    ledger: Ledger
     cards: PretendProvider
     bank: PretendProvider
+    decimals: int = 0
 
     async def open_accounts(self) -> None:
-        """Open the app's own accounts, unless they exist."""
-        await self.wallet.open_account(CARDS, CURRENCY, overdraft_limit="unlimited")
-        await self.wallet.open_account(CLEARING, CURRENCY)
-        await self.wallet.open_account(BANK, CURRENCY)
+        """Open the app's own accounts, unless they exist, and learn the currency's decimals."""
+        await self.ledger.open_account(CARDS, owner=OWNER, overdraft_limit="unlimited")
+        await self.ledger.open_account(CLEARING, owner=OWNER)
+        await self.ledger.open_account(BANK, owner=OWNER)
+        account = await self.ledger.wallet.account(BANK)
+        self.decimals = decimals_of(account["balance"])
 
     def record(self, payment_id: str, customer: str, request_hash: bytes, order: Order) -> None:
         """Store an order as a pending payment."""
         if Decimal(order.amount) == 0:
             raise InvalidRequestError("Enter an amount above zero.")
+        if decimals_of(order.amount) > self.decimals:
+            raise InvalidRequestError(f"Amounts in {CURRENCY} have {self.decimals} decimals.")
+        if self.latest(customer, "review", 1):
+            raise InvalidRequestError("You can pay again once we have checked an earlier payment.")
         self.db.execute(
             """
             INSERT INTO payments
@@ -84,6 +82,8 @@ class Payments:
 
     async def settle(self, payment: Row) -> None:
         """Run a payment's steps, and store its outcome if that is known."""
+        if self.latest(payment["customer"], "review", 1):
+            return  # her balance may include money that she has already spent
         try:
             match payment["kind"]:
                 case "top-up":
@@ -102,15 +102,13 @@ class Payments:
         else:
             self.finish(payment, "completed")
 
-    async def keep_settling(self) -> None:
+    async def settle_pending(self) -> None:
         """Retry the pending payments, including those that a crash has left behind."""
-        while True:
-            try:
-                pending = self.db.execute("SELECT * FROM payments WHERE state = 'pending'")
-                await asyncio.gather(*map(self.settle, pending.fetchall()))
-            except Exception:
-                log.exception("Not all pending payments could be settled. They will be retried.")
-            await asyncio.sleep(RETRY_S)
+        try:
+            pending = self.db.execute("SELECT * FROM payments WHERE state = 'pending'")
+            await asyncio.gather(*map(self.settle, pending.fetchall()))
+        except Exception:
+            log.exception("Not all pending payments could be settled. They will be retried.")
 
     async def top_up(self, payment: Row) -> None:
         """Charge the card, and then credit the customer."""
@@ -131,9 +129,10 @@ class Payments:
         outcome_id = f"{payment['id']}:outcome"
         try:
             if is_paid:
-                await self.move(CLEARING, BANK, amount, outcome_id)
+                await self.ledger.move(CLEARING, BANK, amount, outcome_id)
             else:
-                await self.move(CLEARING, payment["payer"], amount, outcome_id, payment["id"])
+                payer = payment["payer"]
+                await self.ledger.move(CLEARING, payer, amount, outcome_id, payment["id"])
         except DeclinedError as error:
             raise StuckError(str(error)) from error
         if not is_paid:
@@ -141,27 +140,13 @@ class Payments:
 
     async def book(self, payment: Row) -> None:
         """Move a payment's amount from its payer to its payee."""
-        await self.move(
+        await self.ledger.move(
             payment["payer"],
             payment["payee"],
             payment["amount"],
             payment["id"],
             payment["refund_of"],
         )
-
-    async def move(
-        self, payer: str, payee: str, amount: str, transaction_id: str, refund_of: str | None = None
-    ) -> None:
-        """Make a transfer. Raise DeclinedError only if this id has paid nothing, and never will."""
-        original = RefundOf(from_account_id=payee, transaction_id=refund_of) if refund_of else None
-        try:
-            await self.wallet.transfer(
-                payer, payee, amount, CURRENCY, transaction_id, refund_of=original
-            )
-        except RejectedError as error:
-            if error.is_decided:
-                raise DeclinedError(error.code) from error
-            raise  # a revoked key, for example, says nothing about an earlier attempt
 
     def finish(self, payment: Row, state: str, reason: str | None = None) -> None:
         """Store a pending payment's outcome."""
@@ -179,10 +164,15 @@ class Payments:
         query = "SELECT * FROM payments WHERE id = ? AND ? IN (payer, payee)"
         return next(self.db.execute(query, [payment_id, customer]), None)
 
-    def not_completed(self, customer: str, limit: int) -> list[Row]:
-        """Return a customer's latest payments that are pending, failed or under review."""
+    def latest(self, customer: str, state: str, limit: int) -> list[Row]:
+        """Return the latest payments in a state that a customer has asked for."""
         query = """
-            SELECT * FROM payments WHERE customer = ? AND state != 'completed'
+            SELECT * FROM payments WHERE customer = ? AND state = ?
             ORDER BY created_at DESC LIMIT ?
         """
-        return self.db.execute(query, [customer, limit]).fetchall()
+        return self.db.execute(query, [customer, state, limit]).fetchall()
+
+
+def decimals_of(amount: str) -> int:
+    """Return the number of digits after an amount's decimal point."""
+    return len(amount.partition(".")[2])

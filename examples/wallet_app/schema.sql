@@ -29,5 +29,18 @@ CREATE TABLE IF NOT EXISTS payments (
     created_at   TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ'))
 );
 
-CREATE INDEX IF NOT EXISTS payments_by_customer ON payments (customer, created_at);
+CREATE TABLE IF NOT EXISTS openings (account_id TEXT PRIMARY KEY, settings TEXT NOT NULL);
+
+CREATE TABLE IF NOT EXISTS transfers (
+    id           TEXT PRIMARY KEY,
+    payer        TEXT NOT NULL,
+    payee        TEXT NOT NULL,
+    amount       TEXT NOT NULL,
+    refund_of    TEXT,
+    completed_at TEXT,    -- by the wallet's clock, because responses can arrive out of order
+    sequence     INTEGER, -- orders the transfers of one millisecond
+    rejection    TEXT     -- why the wallet declined it or, if it had completed, its repeat
+);
+
+CREATE INDEX IF NOT EXISTS payments_by_state ON payments (customer, state, created_at);
 CREATE INDEX IF NOT EXISTS pending_payments ON payments (state) WHERE state = 'pending';

@@ -16,7 +16,8 @@ from ewallet_client import WalletError
 
 from .customers import SESSION_S, Customers
 from .errors import InvalidRequestError
-from .history import describe, history
+from .history import describe, history, requests
+from .ledger import CURRENCY
 from .payments import CARDS, CLEARING, Order, Payments
 from .pretend import Behaviour
 from .tokens import Tokens
@@ -27,7 +28,7 @@ STATIC = Path(__file__).parent / "static"
 COOKIE = "wallet-app-session"
 
 Form = TypeVar("Form")
-Amount = Annotated[str, Meta(pattern=r"\A(0|[1-9][0-9]{0,6})(\.[0-9]{1,2})?\Z")]
+Amount = Annotated[str, Meta(pattern=r"\A(0|[1-9][0-9]{0,6})(\.[0-9]{1,4})?\Z")]
 
 
 class Credentials(Struct):
@@ -43,35 +44,37 @@ class SignUpForm(Credentials):
     utc_offset: Annotated[str, Meta(pattern=r"\A[+-][0-9]{2}:[0-9]{2}\Z")]
 
 
-class TopUpForm(Struct):
+class RequestForm(Struct):
+    """The id that the page has given a request."""
+
+    request_id: UUID
+
+
+class TopUpForm(RequestForm):
     """A top-up from a card."""
 
-    request_id: UUID
     amount: Amount
     pretend: Behaviour
 
 
-class WithdrawalForm(Struct):
+class WithdrawalForm(RequestForm):
     """A withdrawal to a bank account."""
 
-    request_id: UUID
     amount: Amount
     pretend: Behaviour
 
 
-class SendForm(Struct):
+class SendForm(RequestForm):
     """A payment to the friend whose name is `to`."""
 
-    request_id: UUID
     amount: Amount
     to: str
     note: Annotated[str, Meta(max_length=140)] = ""
 
 
-class RefundForm(Struct):
+class RefundForm(RequestForm):
     """A full refund of a payment from a friend."""
 
-    request_id: UUID
     payment_id: str
 
 
@@ -105,6 +108,7 @@ class Server:
         app.router.add_post("/api/sign-up", self.sign_up)
         app.router.add_post("/api/sign-in", self.sign_in)
         app.router.add_post("/api/sign-out", self.sign_out)
+        app.router.add_post("/api/look-up", self.look_up)
         for path in PAYMENT_FORMS:
             app.router.add_post(path, self.pay)
         return app
@@ -173,17 +177,29 @@ class Server:
         return web.json_response({})
 
     async def home(self, request: web.Request) -> web.Response:
-        """Return the customer's name, account and activity."""
+        """Return the customer's name and activity, and her account if the wallet responds."""
         me = self.signed_in(request)
-        lines = await history(self.customers, self.payments, me)
-        account = await self.payments.wallet.account(me)
-        name = self.customers.name_of(me)
-        return web.json_response({"name": name, "account": account, "history": lines})
+        try:
+            lines = await history(self.customers, self.payments, me)
+            account = await self.payments.ledger.wallet.account(me)
+        except WalletError as error:  # she must still see her payments, or she would pay again
+            log.warning("A request to the wallet failed: %s", error)
+            lines = requests(self.customers, self.payments, me)
+            account = None
+        customer = {"account_id": me, "name": self.customers.name_of(me), "currency": CURRENCY}
+        return web.json_response({**customer, "account": account, "history": lines})
 
     async def token(self, request: web.Request) -> web.Response:
         """Return what the page needs to watch its balance."""
         token = self.tokens.sign(self.signed_in(request))
         return web.json_response({"url": self.subscribe_url, "token": token})
+
+    async def look_up(self, request: web.Request) -> web.Response:
+        """Respond with the payment of an earlier request, or with null if that never arrived."""
+        me = self.signed_in(request)
+        form = await read(request, RequestForm)
+        payment = self.payments.visible_to(me, str(uuid5(form.request_id, me)))
+        return web.json_response(describe(payment) if payment else None)
 
     async def pay(self, request: web.Request) -> web.Response:
         """Respond with a payment. `200` means that it is recorded: its `state` says the rest."""

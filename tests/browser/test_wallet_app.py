@@ -1,27 +1,36 @@
 """Two customers use the example wallet app, on bad networks and against each other."""
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
-from decimal import Decimal
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
-from uuid import uuid4, uuid5
+from uuid import UUID, uuid4, uuid5
 
 import pytest
 from playwright.sync_api import Browser, Route, WebSocketRoute, expect
 
 from contracts.subjects import journal_stream
 from ewallet_client import RejectedError, WalletClient
-from examples.wallet_app.payments import BANK, CARDS, CLEARING
+from examples.wallet_app.history import LINES
+from examples.wallet_app.payments import CLEARING
 from tests.browser.views import check_view
-from tests.browser.wallet_app import PASSWORD, App, Customer, running_app
+from tests.browser.wallet_app import (
+    FAIL,
+    PASSWORD,
+    App,
+    Customer,
+    check_totals,
+    respond,
+    running_app,
+    silence,
+    until_settled,
+)
 from tests.support.polling import until
 from tests.system.commands import ewallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("wallet app")]
 
 HTML: Final = '<img src=x onerror="alert(1)"><b>점심</b>'
-FAIL: Final = "SELECT raise(ABORT, 'injected')"
 
 
 @pytest.fixture(scope="module")
@@ -35,16 +44,9 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
 @pytest.fixture(autouse=True)
 def platform(app: App) -> Iterator[WalletClient]:
     """A client with the app's key. After each test, the wallet must agree with both providers."""
-
-    def paid(provider: str) -> Decimal:
-        rows = app.sql(provider, "SELECT amount FROM orders WHERE state = 'paid'")
-        return sum((Decimal(amount) for (amount,) in rows), Decimal(0))
-
     with WalletClient(app.wallet_url, key=(app.data / "api-key").read_text().strip()) as wallet:
         yield wallet
-        until_settled(app)
-        balances = [Decimal(wallet.account(each)["balance"]) for each in (CARDS, CLEARING, BANK)]
-        assert balances == [-paid("pretend-cards"), 0, paid("pretend-bank")]
+        check_totals(app, wallet)
 
 
 @pytest.fixture
@@ -70,21 +72,6 @@ def leave(customer: Customer) -> None:
     customer.context.close()
     of_the_network = ("Failed to load resource", "WebSocket connection")
     assert [each for each in customer.errors if not each.startswith(of_the_network)] == []
-
-
-def until_settled(app: App) -> None:
-    query = "SELECT * FROM payments WHERE state = 'pending'"
-    until(lambda: app.sql("app", query), lambda pending: not pending)
-
-
-def silence(app: App, provider: str) -> AbstractContextManager[None]:
-    """Keep a provider from responding to the orders of this block, until `respond`."""
-    never = "UPDATE orders SET responds_at = 1e18 WHERE id = new.id"
-    return app.trigger(provider, "AFTER INSERT ON orders", never)
-
-
-def respond(app: App, provider: str) -> None:
-    app.sql(provider, "UPDATE orders SET responds_at = 0")
 
 
 def contents(folder: Path, pattern: str) -> bytes:
@@ -153,7 +140,32 @@ def test_a_page_never_pays_for_whoever_signs_in_next(mina: Customer, joon: Custo
 
     mina.tap("Sign out")
     mina.enter("Sign in")
+    mina.tap("Confirm")
     mina.expect_balance("$20.00")
+
+
+@pytest.mark.parametrize("is_page_closed", [True, False])
+def test_an_old_request_is_sent_only_if_she_confirms_it_and_under_its_old_id(
+    mina: Customer, joon: Customer, *, is_page_closed: bool
+) -> None:
+    for month, choice, notice in ((1, "Discard", "We won't send"), (2, "Confirm", "Done")):
+        mina.page.route("**/api/send", lambda route: route.abort())
+        with mina.page.expect_event("requestfailed") as lost:
+            mina.send(joon, "100")
+        mina.page.clock.set_system_time(datetime.now(UTC) + timedelta(days=30 * month))
+        if is_page_closed:
+            mina.page.reload()
+        expect(mina.page.get_by_role("dialog")).to_contain_text(f"Send $100.00 to {joon.name}?")
+        mina.page.unroute_all(behavior="ignoreErrors")
+        check_view(mina.page, 390, "old request")
+        assert joon.get("home")["history"] == []
+        mina.tap(choice)
+        mina.expect_notice(notice)
+        assert mina.page.evaluate("localStorage.length") == 0
+    (payment,) = joon.get("home")["history"]
+    assert lost.value.post_data_json is not None
+    request_id = UUID(lost.value.post_data_json["request_id"])
+    assert payment["id"] == str(uuid5(request_id, mina.account_id))
 
 
 @pytest.mark.parametrize(
@@ -216,13 +228,46 @@ def test_the_balance_stays_live_after_a_spell_offline_and_its_tokens_expiry(
     joon.expect_connection("Live")
 
 
-def test_a_connection_that_is_open_but_silent_counts_as_offline(joon: Customer) -> None:
+def test_a_connection_that_is_silent_counts_as_offline_and_the_balance_is_fetched(
+    joon: Customer,
+) -> None:
     def swallow(socket: WebSocketRoute) -> None:
         socket.on_message(lambda _: None)
 
     joon.page.route_web_socket("**/wallet/subscribe", swallow)
     joon.page.reload()
     joon.expect_connection("Offline")
+    joon.top_up("100")
+    joon.expect_notice("Done")
+    assert joon.page.locator("#balance").inner_text() == "$100.00"
+
+
+def test_a_fetched_balance_does_not_replace_a_newer_live_one(mina: Customer) -> None:
+    delayed: list[Route] = []
+    old_home = mina.get("home") | {"name": "Earlier"}
+    mina.page.route("**/api/home", lambda route: delayed.append(route))  # noqa: PLW0108
+    mina.top_up("1", "it is declined")
+    until(mina.page.title, lambda _: delayed)
+    mina.post("top-up", amount="5", pretend="accept")
+    mina.expect_balance("$105.00")
+    delayed[0].fulfill(json=old_home)
+    expect(mina.page.locator("#greeting")).to_contain_text("Earlier")
+    assert mina.page.locator("#balance").inner_text() == "$105.00"
+
+
+def test_failed_requests_push_no_payment_out_of_her_activity(app: App, mina: Customer) -> None:
+    with silence(app, "pretend-cards"):
+        mina.post("top-up", amount="8", pretend="accept")
+    for _ in range(LINES):
+        mina.post("top-up", amount="1", pretend="reject")
+    states = {line["state"] for line in mina.get("home")["history"]}
+    respond(app, "pretend-cards")
+    assert states == {"completed", "pending", "failed"}
+
+
+def test_an_erased_customers_session_ends(app: App, mina: Customer) -> None:
+    app.sql("app", "DELETE FROM customers WHERE account_id = ?", mina.account_id)
+    assert mina.post("withdrawal", amount="100", pretend="accept").status == 401
 
 
 def test_limits_stop_payments_but_never_money_that_returns(
@@ -290,19 +335,20 @@ def test_a_conflict_goes_to_a_person_and_the_bank_is_not_asked(
     assert [line["kind"] for line in joon.get("home")["history"]] == ["adjustment"]
 
 
-def test_a_rejection_that_the_ledger_did_not_decide_keeps_a_payment_pending(
-    app: App, mina: Customer
-) -> None:
-    spoil = "UPDATE payments SET amount = 'invalid' WHERE state = 'pending'"
-    with silence(app, "pretend-cards"):
-        payment_id = mina.post("top-up", amount="8", pretend="accept").json()["id"]
-    app.sql("app", spoil)
-    retries = app.log.read_text().count(payment_id)  # a running one still has the valid amount
-    until(app.log.read_text, lambda log: log.count(payment_id) > retries)
-    respond(app, "pretend-cards")
-    until(app.log.read_text, lambda log: f"{payment_id} stays pending: amount" in log)
-    app.sql("app", "UPDATE payments SET amount = '8' WHERE id = ?", payment_id)
+def test_a_transfer_that_the_wallet_finds_invalid_goes_to_review(app: App, mina: Customer) -> None:
+    spoil = "UPDATE payments SET refund_of = 'not an id' WHERE id = new.id"
+    with app.trigger("app", "AFTER INSERT ON payments", spoil):
+        payment = mina.post("top-up", amount="8", pretend="accept").json()
+    repair = "UPDATE payments SET refund_of = NULL, state = 'pending' WHERE id = ?"
+    app.sql("app", repair, payment["id"])
+    assert payment["state"] == "review"
     mina.expect_balance("$108.00")
+
+
+def test_the_pretend_money_of_its_own_wallet_never_reaches_another(app: App) -> None:
+    second = App(app.data.parent)
+    second.log = app.log.with_name("second.log")
+    assert "belongs to another wallet" in second.run("--wallet-url=https://wallet.example")
 
 
 def test_nobody_reads_or_spends_the_money_of_another(

@@ -5,7 +5,8 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
@@ -14,13 +15,16 @@ import psutil
 from playwright.sync_api import APIResponse, Browser, Locator, expect
 
 from ewallet.host.ports import free_loopback_ports
+from ewallet_client import WalletClient
+from examples.wallet_app.payments import BANK, CARDS, CLEARING
 from tests.browser.browsing import WAIT_MS, Visit
 from tests.support.polling import until
-from tests.system.commands import environment
+from tests.system.commands import COMMAND_S_MAX, environment
 from tests.system.examples import ROOT
 
 PHONE: Final = {"width": 390, "height": 844}
 PASSWORD: Final = "correct horse"  # noqa: S105
+FAIL: Final = "SELECT raise(ABORT, 'injected')"
 
 expect.set_options(timeout=WAIT_MS)
 
@@ -40,18 +44,33 @@ class App:
         self.wallet_url = f"http://127.0.0.1:{wallet_port}"
         ports = (f"--port={port}", f"--wallet-port={wallet_port}")
         self._options = (f"--data-dir={self.data}", *ports, *options)
+        self.package = ROOT / "examples" / "wallet_app"
+        self.key = ""
 
-    def start(self) -> None:
-        command = [sys.executable, "-u", "-m", "examples.wallet_app", *self._options]
+    def _spawn(self, *options: str) -> None:
+        command = [sys.executable, "-m", self.package.name, *self._options, *options]
+        settings = environment(EWALLET_KEY=self.key)
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
-                command, cwd=ROOT, env=environment(), stdout=log, stderr=log
+                command, cwd=self.package.parent, env=settings, stdout=log, stderr=log
             )
+
+    def run(self, *options: str, exit_code: int = 1) -> str:
+        """Run an app that must exit by itself, and return its output."""
+        self._spawn(*options)
+        assert self.process.wait(COMMAND_S_MAX) == exit_code, self.log.read_text()
+        assert "Traceback" not in self.log.read_text()
+        return self.log.read_text()
+
+    def start(self, *options: str) -> None:
+        self._spawn(*options)
         until(self.log.read_text, lambda text: "app is ready" in text or self.process.poll())
         assert self.process.poll() is None, self.log.read_text()
 
     def kill(self) -> None:
         """Kill the app, and wait until its wallet has died with it."""
+        if self.process.poll() is not None:
+            return
         children = psutil.Process(self.process.pid).children(recursive=True)
         self.process.kill()
         self.process.wait()
@@ -69,6 +88,34 @@ class App:
             yield
         finally:
             self.sql(database, "DROP TRIGGER fault")
+
+
+def until_settled(app: App) -> None:
+    query = "SELECT * FROM payments WHERE state = 'pending'"
+    until(lambda: app.sql("app", query), lambda pending: not pending)
+
+
+def silence(app: App, provider: str) -> AbstractContextManager[None]:
+    """Keep a provider from responding to the orders of this block, until `respond`."""
+    never = "UPDATE orders SET responds_at = 1e18 WHERE id = new.id"
+    return app.trigger(provider, "AFTER INSERT ON orders", never)
+
+
+def respond(app: App, provider: str) -> None:
+    app.sql(provider, "UPDATE orders SET responds_at = 0")
+
+
+def check_totals(app: App, wallet: WalletClient) -> None:
+    """Check that the wallet agrees with both providers, once no payment is pending."""
+
+    def paid(provider: str) -> Decimal:
+        rows = app.sql(provider, "SELECT amount FROM orders WHERE state = 'paid'")
+        return sum((Decimal(amount) for (amount,) in rows), Decimal(0))
+
+    until_settled(app)
+    balances = [Decimal(wallet.account(each)["balance"]) for each in (CARDS, CLEARING, BANK)]
+    expected = [-paid("pretend-cards"), 0, paid("pretend-bank")]
+    assert balances == expected, (balances, expected)
 
 
 def _is_alive(process: psutil.Process) -> bool:

@@ -2,9 +2,10 @@
 
 export const RETRY_MS = 1000;
 const TIMEOUT_MS = 40_000;
+const CONSENT_MS = 60_000;
 const PING_MS = 5000;
 
-const pause = () => new Promise((resolve) => setTimeout(resolve, RETRY_MS * (0.5 + Math.random())));
+export const pause = () => new Promise((resolve) => setTimeout(resolve, RETRY_MS * (0.5 + Math.random())));
 
 /**
  * Call the app: GET without a body, POST with one. An error has a `status` if a response came.
@@ -24,13 +25,22 @@ export async function call(route, { body, accountId }) {
   throw Object.assign(new Error(await response.text()), { status: response.status });
 }
 
-/** Send a payment until the app has recorded or rejected it. Meanwhile it survives a reload. */
-export async function deliver(accountId, route, body) {
+/**
+ * Send a payment until the app has recorded or rejected it. Meanwhile it survives a reload.
+ * Once her consent is old, she may have paid another way, so `askAgain` must renew it.
+ */
+export async function deliver(accountId, { route, body, consentedAt = 0 }, askAgain) {
   const key = `${accountId}/${body.request_id}`;
   localStorage.setItem(key, JSON.stringify({ route, body }));
   let payment;
   while (!payment) {
     try {
+      const isEndedInAnotherTab = !localStorage.getItem(key);
+      if (isEndedInAnotherTab || Date.now() - consentedAt > CONSENT_MS) {
+        payment = await call("look-up", { body, accountId });
+        if (payment || isEndedInAnotherTab || !(await askAgain(route, body))) break;
+        consentedAt = Date.now();
+      }
       payment = await call(route, { body, accountId });
     } catch (error) {
       if (error.status === 422) payment = { state: "failed", message: error.message };
@@ -38,7 +48,7 @@ export async function deliver(accountId, route, body) {
     }
   }
   localStorage.removeItem(key);
-  return payment;
+  return payment ?? { state: "discarded" };
 }
 
 /** Return the payments of an account that got no response before the page was closed. */

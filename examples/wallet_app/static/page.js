@@ -1,6 +1,6 @@
 // The page. What customers type is only ever shown through `textContent`, never as HTML.
 
-import { RETRY_MS, call, deliver, undelivered, watch } from "./network.js";
+import { RETRY_MS, call, deliver, pause, undelivered, watch } from "./network.js";
 
 const REASONS = {
   insufficient_funds: "You don't have enough money.",
@@ -14,11 +14,11 @@ const REASONS = {
 const STATES = { pending: "Pending", failed: "Failed", review: "Under review: don't pay again" };
 
 const $ = (selector, parent = document) => parent.querySelector(selector);
-const money = new Intl.NumberFormat("en-US", { style: "currency", currency: "USD" }).format;
 const clock = { month: "short", day: "numeric", hour: "numeric", minute: "2-digit" };
 const whyFailed = (payment) => payment.message ?? REASONS[payment.reason] ?? "It was declined.";
 
 let accountId;
+let money; // formats an amount
 
 // --- signing in and out ---
 
@@ -60,31 +60,42 @@ function show(view) {
 // --- the balance and the activity ---
 
 let refreshes = 0;
+let shownRefresh = 0;
+let liveBalances = 0;
 let nextRefresh;
 
+/** Fetch and show her account and activity. Return whether that succeeded. */
 async function refresh() {
-  clearTimeout(nextRefresh);
   const number = ++refreshes;
+  const liveBalancesBefore = liveBalances;
   const home = await call("home", { accountId }).catch((error) => ({ error }));
-  const isOutdated = number !== refreshes;
-  if (isOutdated || home.error?.status === 401) return;
-  if (home.error || home.history.some((line) => line.state === "pending")) {
+  if (number < shownRefresh) return true;
+  if (home.error?.status === 401) return false;
+  if (!home.account || home.history.some((line) => line.state === "pending")) {
+    clearTimeout(nextRefresh);
     nextRefresh = setTimeout(refresh, RETRY_MS);
   }
-  if (home.error) return;
+  if (home.error) return false;
+  shownRefresh = number;
+  if (!accountId) start(home);
   render(home);
-  if (!accountId) start(home.account);
+  // A live balance that arrived meanwhile may be newer.
+  if (liveBalances === liveBalancesBefore) {
+    $("#balance").textContent = home.account ? money(home.account.balance) : "–";
+  }
+  return true;
 }
 
-function start(account) {
-  accountId = account.account_id;
-  $("#balance").textContent = money(account.balance);
+async function start({ account_id, currency }) {
+  accountId = account_id;
+  money = new Intl.NumberFormat("en-US", { style: "currency", currency }).format;
   show("#home");
   watch(accountId, showBalance, () => showConnection("Offline"));
-  for (const { route, body } of undelivered(accountId)) pay(route, body);
+  for (const request of undelivered(accountId)) await pay(request);
 }
 
 function showBalance(balance) {
+  liveBalances++;
   $("#balance").textContent = money(balance);
   showConnection("Live");
   refresh();
@@ -96,12 +107,14 @@ function showConnection(state) {
 }
 
 function render({ name, account, history }) {
-  const limit = account.spending_limit?.amount; // an operator may have removed either limit
   $("#greeting").textContent = `Hi, ${name}`;
+  $("#history").replaceChildren(...history.map(renderLine));
+  $("#outage").hidden = Boolean(account);
+  if (!account) return;
+  const limit = account.spending_limit?.amount; // an operator may have removed either limit
   $("#spent").value = Number(limit) ? account.spent / limit : 0;
   $("#limit").textContent = limit && `${money(account.spent)} of ${money(limit)} spent today`;
   $("#cap").textContent = account.max_balance && `Cap ${money(account.max_balance)}`;
-  $("#history").replaceChildren(...history.map(renderLine));
 }
 
 function renderLine(line) {
@@ -130,7 +143,7 @@ function renderLine(line) {
   $("button", item).hidden = line.kind !== "send" || !isCredit || line.is_refunded;
   $("button", item).onclick = () => {
     $("#refund h2").textContent = `Refund ${money(line.amount)} to ${name}?`;
-    openSheet("refund", { payment_id: line.id });
+    openSheet("refund", { payment_id: line.id, amount: line.amount, to: name });
   };
   return item;
 }
@@ -147,23 +160,34 @@ function openSheet(route, values = {}, error = "") {
     event.preventDefault();
     sheet.close();
     const fields = Object.fromEntries(new FormData(event.target, event.submitter));
-    const payment = await pay(route, { ...fields, request_id: requestId });
+    const body = { ...fields, request_id: requestId };
+    const payment = await pay({ route, body, consentedAt: Date.now() });
     if (payment.message) openSheet(route, fields, payment.message);
   };
   $("#notice").textContent = "";
   sheet.showModal();
 }
 
-async function pay(route, body) {
+/** Resolve to whether she still wants an old request that never arrived. */
+function askAgain(route, { amount, to }) {
+  const sheet = document.body.appendChild($("#old-request").content.firstElementChild.cloneNode(true));
+  const action = $(`#${route}`).ariaLabel;
+  $("h2", sheet).textContent = `${action} ${money(amount)}${to ? ` to ${to}` : ""}?`;
+  sheet.showModal();
+  return new Promise((resolve) => (sheet.onclose = () => resolve(sheet.returnValue === "confirm")));
+}
+
+async function pay(request) {
   // Until the payment is in her activity, she might think that it was lost, and enter it again.
   $("nav").inert = true;
   $("#notice").textContent = "Sending. We keep trying, so don't enter it again.";
-  const payment = await deliver(accountId, route, body);
-  await refresh();
+  const payment = await deliver(accountId, request, askAgain);
+  while (!(await refresh())) await pause();
   $("#notice").textContent = {
     completed: "Done.",
     pending: "We have your request. Your activity shows how it goes.",
     review: "We need to check this payment. Don't enter it again.",
+    discarded: "We won't send that request again.",
     failed: whyFailed(payment),
   }[payment.state];
   $("nav").inert = false;
@@ -174,8 +198,8 @@ for (const button of document.querySelectorAll("[data-opens]")) {
   button.onclick = () => openSheet(button.dataset.opens);
 }
 for (const input of document.querySelectorAll("[name=amount]")) {
-  input.pattern = "(0|[1-9][0-9]{0,6})([.][0-9]{1,2})?";
-  input.title = "Dollars and cents, such as 12.50";
+  input.pattern = "(0|[1-9][0-9]{0,6})([.][0-9]{1,4})?";
+  input.title = "A number, such as 12 or 12.50";
   input.autocomplete = "off";
 }
 refresh();
