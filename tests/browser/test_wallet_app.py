@@ -1,5 +1,6 @@
 """Two customers use the example wallet app, on bad networks and against each other."""
 
+import socket
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -231,8 +232,8 @@ def test_the_balance_stays_live_after_a_spell_offline_and_its_tokens_expiry(
 def test_a_connection_that_is_silent_counts_as_offline_and_the_balance_is_fetched(
     joon: Customer,
 ) -> None:
-    def swallow(socket: WebSocketRoute) -> None:
-        socket.on_message(lambda _: None)
+    def swallow(route: WebSocketRoute) -> None:
+        route.on_message(lambda _: None)
 
     joon.page.route_web_socket("**/wallet/subscribe", swallow)
     joon.page.reload()
@@ -349,6 +350,30 @@ def test_the_pretend_money_of_its_own_wallet_never_reaches_another(app: App) -> 
     second = App(app.data.parent)
     second.log = app.log.with_name("second.log")
     assert "belongs to another wallet" in second.run("--wallet-url=https://wallet.example")
+
+
+def test_no_request_follows_one_that_could_alter_it(app: App) -> None:
+    def exchange(first: str) -> bytes:
+        second = "GET /api/home HTTP/1.1\r\nHost: app\r\nConnection: close\r\n\r\n"
+        port = int(app.url.rpartition(":")[2])
+        with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+            connection.sendall((first + second).encode())
+            with connection.makefile("rb") as responses:
+                return responses.read()
+
+    assert b"Sign in first" in exchange("GET / HTTP/1.1\r\nHost: app\r\n\r\n")
+    chunked = "Host: app\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nCookie: x\r\n\r\n"
+    for request, status in (
+        (f"GET / HTTP/1.1\r\n{chunked}", b"200"),
+        (f"GET /static/style.css HTTP/1.1\r\n{chunked}", b"200"),
+        (f"GET /missing HTTP/1.1\r\n{chunked}", b"404"),
+        (f"POST /api/send HTTP/1.1\r\n{chunked}", b"403"),
+        (f"GET / HTTP/1.1\r\nExpect: x\r\n{chunked}", b"417"),
+        ("CONNECT app:80 HTTP/1.1\r\nHost: app\r\n\r\n", b"403"),
+    ):
+        responses = exchange(request).split(b"HTTP/1.1 ")[1:]
+        assert [each[:3] for each in responses] == [status], request
+        assert b"Connection: close\r\n" in responses[0]
 
 
 def test_nobody_reads_or_spends_the_money_of_another(
