@@ -117,7 +117,7 @@ async def test_a_failed_lookup_of_the_owner_rejects_nothing(gateway: Gateway) ->
 
 
 async def cited_minor(refunds: Refunds, request: Transaction) -> tuple[int, ...]:
-    async with refunds.prepare(request, 0, return_credit=True, may_read=True) as prepared:
+    async with refunds.prepare(request, 0, may_read=True) as prepared:
         assert isinstance(prepared.command.terms, Refund)
         return prepared.command.terms.paid_minor
 
@@ -125,7 +125,7 @@ async def cited_minor(refunds: Refunds, request: Transaction) -> tuple[int, ...]
 async def test_an_owners_unfinished_refund_holds_up_only_her_own(gateway: Gateway) -> None:
     refunds = gateway.refunds
     drawn = CountedRefund(ANN, "drawn", ())
-    async with refunds.prepare(refund(APP, FEES, drawn), 0, return_credit=True, may_read=True):
+    async with refunds.prepare(refund(APP, FEES, drawn), 0, may_read=True):
         assert await cited_minor(refunds, refund(PLATFORM, SHOP, drawn)) == (50, 100)
         with pytest.raises(Problem, match="earlier refund") as raised:
             await cited_minor(refunds, refund(APP, FEES, drawn, "second"))
