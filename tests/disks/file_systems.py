@@ -76,11 +76,7 @@ class FileSystem:
         """Mount the image behind a volatile cache. A lying disk only pretends to flush that."""
         device = self._image.with_name("device")
         device.touch()
-        with Path("/dev/fuse").open("r+b", buffering=0) as fuse:
-            descriptor = fuse.fileno()
-            options = f"fd={descriptor},rootmode=100600,user_id=0,group_id=0"
-            mount = ("mount", "--internal-only", "-t", "fuse", "-o", options, "volatile", device)
-            subprocess.run(mount, pass_fds=[descriptor], check=True)
+        with _fuse_mount(device) as descriptor:
             honesty = "lying" if is_lying else "honest"
             disk = subprocess.Popen(
                 [sys.executable, volatile_disk.__file__, str(descriptor), self._image, honesty],
@@ -95,6 +91,24 @@ class FileSystem:
                     yield Power(disk)
             finally:
                 _unmount(device)
+
+
+@contextmanager
+def hung_mount(folder: Path) -> Iterator[None]:
+    """Mount a file system whose server never responds, like NFS during an outage."""
+    with _fuse_mount(folder):
+        yield
+    _unmount(folder)
+
+
+@contextmanager
+def _fuse_mount(path: Path) -> Iterator[int]:
+    """Mount over a file or folder, and yield the server's descriptor. The caller unmounts it."""
+    with Path("/dev/fuse").open("r+b", buffering=0) as fuse:
+        options = f"fd={fuse.fileno()},rootmode={path.stat().st_mode:o},user_id=0,group_id=0"
+        mount = ("mount", "--internal-only", "-t", "fuse", "-o", options, "test", path)
+        subprocess.run(mount, pass_fds=[fuse.fileno()], check=True)
+        yield fuse.fileno()
 
 
 def _unmount(path: Path) -> None:

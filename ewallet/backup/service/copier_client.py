@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -135,6 +135,7 @@ class GroupCopiers:
         self._groups: list[range] = []
         self._copiers: list[RemoteCopier] = []
         self._session = ""
+        self._on_wait: Callable[[], None] = lambda: None
         self._failed: set[RemoteCopier] = set()
         self._stored: Cut | None = None
         self._loss_count = 0
@@ -142,13 +143,15 @@ class GroupCopiers:
 
     @asynccontextmanager
     async def session(
-        self, timeline: str, partition_count: int, number: int
+        self, timeline: str, partition_count: int, number: int, on_wait: Callable[[], None]
     ) -> AsyncIterator[None]:
         """Divide the journals among the copiers, for the cuts from `number` on. Raise OSError.
 
         If a copier can't join, only the first `read` fails. So the others still store their parts,
-        and NATS can truncate their journals.
+        and NATS can truncate their journals. `on_wait` is called every few seconds while copiers
+        work, which limit their own stalls.
         """
+        self._on_wait = on_wait
         groups = divide_into_groups(partition_count, min(self._count, partition_count))
         if groups != self._groups:
             self._groups = groups
@@ -241,6 +244,7 @@ class GroupCopiers:
         try:
             while not all(task.done() for task in taking.values()):
                 _, slow = await asyncio.wait(taking.values(), timeout=_SLOW_S)
+                self._on_wait()
                 if slow:
                     waiting = [
                         copier for copier, task in taking.items() if task.done() and task.result()

@@ -40,8 +40,6 @@ _log = logging.getLogger(__name__)
 _QUEUE: Final = "copiers"
 _EXPIRY_S: Final = 120.0
 """A session ends after one to two such intervals without a request. Its service may have died."""
-_STALL_S: Final = 120.0
-"""A step fails after this long without progress, because all other copiers are waiting for it."""
 _SESSIONS_MAX: Final = 8
 """Each keeps a part of every journal in memory, and a crashing service leaves many behind."""
 
@@ -142,10 +140,10 @@ class CopierServer:
 
     async def _unfinished(self, session: _Session, session_id: str) -> CopierResponse:
         """Ask the service to keep waiting, or end a session whose step hangs."""
-        if self._clock() - session.progressed_s < _STALL_S:
+        if self._clock() - session.progressed_s < self._limits.stall_s:
             return CopierResponse(self._id, is_done=False)
         await self._close(session_id)
-        stall = f"it has copied nothing for {_STALL_S:.0f} s. Check its storage and NATS"
+        stall = f"it has copied nothing for {self._limits.stall_s:g} s. Check its storage and NATS"
         return self._failure(FatalError(stall))
 
     def _note_progress(self, session: _Session) -> None:

@@ -232,9 +232,7 @@ async def test_a_dead_copier_is_named_in_the_status_while_the_others_store_their
     assert await service.copiers.describe_delay(b"") is None
 
 
-async def test_a_slow_copier_is_named_and_awaited_as_long_as_it_makes_progress(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def slow_down_journal_2(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     consume = site.wallet.broker.consume
 
     @dataclass
@@ -254,10 +252,24 @@ async def test_a_slow_copier_is_named_and_awaited_as_long_as_it_makes_progress(
         consumer = await consume(stream, **options)
         return SlowConsumer(consumer) if stream == "EVT_2" else consumer
 
+    monkeypatch.setattr(site.wallet.broker, "consume", slow_consume)
+
+
+async def test_a_service_without_copiers_keeps_copying_as_long_as_it_makes_progress(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service = await site.service(count=0)
+    slow_down_journal_2(site, monkeypatch)
+    await site.check_follows(service, frames=60)
+
+
+async def test_a_slow_copier_is_named_and_awaited_as_long_as_it_makes_progress(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await site.copiers()
     service = await site.service()
     await site.wallet.grow(60)
-    monkeypatch.setattr(site.wallet.broker, "consume", slow_consume)
+    slow_down_journal_2(site, monkeypatch)
     advancing = asyncio.create_task(service.advance())
     await asyncio.sleep(600)
     assert service.copiers
