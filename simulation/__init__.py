@@ -1,13 +1,14 @@
 """Deterministic simulation testing of the whole wallet, in the style of FoundationDB.
 
-The real writer, reader and proxy code (everything but the HTTP edge) runs on an event loop in
-virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
+The real writers, readers, proxies (without HTTP), backup service and copiers run on an event loop
+in virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
 messages. Processes are crashed, paused, isolated and replaced, the broker crashes, and clocks are
 skewed and jump. About two runs in three also split the wallet, some of them twice.
 A queue's only server is isolated or paused, and returns with its old copy and delayed commands.
 In half of the runs, one writer, one reader and one proxy stay out after the other faults, and the
 wallet must make progress without them. In some runs, a hostile caller then tries to keep
 transactions unfinished, and each must end within its bound.
+Three runs in ten end in a disaster, and restore the backup as it was at a random moment.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error
@@ -19,6 +20,7 @@ All randomness derives from one seed, and the same seed produces byte-identical 
     threads         background file work, with crash points
     world           the broker, the processes and their supervisor
     processes       writers, readers and proxies
+    backup/         the backup service, its copiers and location, their checks, and the disaster
     clients/        send transfers, batches, transactions and holds; follow balances and the feed
     audit/          a naive model that checks every event, and keeps its own books
     checks/         compare responses, queries, searches, live changes and processes with the books

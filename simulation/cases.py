@@ -97,6 +97,14 @@ SPENT_BEFORE_SPLIT: Final = "limit spent before its account left"
 OPENED_IN_FORK: Final = "account opened in a fork"
 FEED_CROSSED_SPLIT: Final = "feed cursor from before a split"
 
+CUT_STORED: Final = "cut stored"
+CUT_WITH_TAILS: Final = "cut stored with copiers"
+CUT_PRUNED: Final = "cut pruned"
+CUT_VERIFIED: Final = "cut verified from the location alone"
+RESTORED: Final = "restored after a disaster"
+RESTORED_IN_FLIGHT: Final = "restored with payments in flight"
+RESTORED_TO_TIME: Final = "restored to a point in time"
+
 LIMITS: Final = (Rejection.SPENDING_LIMIT_EXCEEDED, Rejection.MAX_BALANCE_EXCEEDED)
 OF_REFUNDS: Final = (Rejection.ORIGINAL_NOT_FOUND, Rejection.REFUND_EXCEEDED)
 HOLD_CLOSED: Final = (Rejection.HOLD_CAPTURED, Rejection.HOLD_VOIDED, Rejection.HOLD_EXPIRED)
@@ -228,6 +236,13 @@ REQUIRED: Final = (
     SPENT_BEFORE_SPLIT,
     OPENED_IN_FORK,
     FEED_CROSSED_SPLIT,
+    CUT_STORED,
+    CUT_WITH_TAILS,
+    CUT_PRUNED,
+    CUT_VERIFIED,
+    RESTORED,
+    RESTORED_IN_FLIGHT,
+    RESTORED_TO_TIME,
     OFFSET_CHANGED_DATE,
     *map(in_flight_across, Period),
     *(rejected("transfer", reason) for reason in LIMITS),

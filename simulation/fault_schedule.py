@@ -147,7 +147,7 @@ class FaultSchedule:
             return
         process: Process = self._writer()
         if not appended.stream.startswith(JOURNAL_STREAM_PREFIX) or self._rng.random() < 0.3:
-            process = self._rng.choice(self._world.processes)
+            process = self._rng.choice(self._world.payment_processes)
         # Let the broker finish first. Sometimes the process still receives the acknowledgement.
         later_s = self._rng.choice((0.0, 0.0, 0.001, 0.02))
         asyncio.get_running_loop().call_later(later_s, self._world.crash, process)
@@ -185,10 +185,12 @@ class FaultSchedule:
         self._world.lag(stream, self._length_s(_LAG_S), self._rng, is_deposed=is_deposed)
 
     def _isolate(self) -> None:
-        self._world.isolate(self._rng.choice(self._world.processes), self._length_s(_OUTAGE_S))
+        self._world.isolate(
+            self._rng.choice(self._world.payment_processes), self._length_s(_OUTAGE_S)
+        )
 
     def _pause(self) -> None:
-        self._world.pause(self._rng.choice(self._world.processes), self._length_s(_PAUSE_S))
+        self._world.pause(self._rng.choice(self._world.payment_processes), self._length_s(_PAUSE_S))
 
     def _depose(self, writer: WriterProcess | None = None) -> None:
         """Pause or isolate a writer, and start a rival in the meantime."""

@@ -100,6 +100,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._pause_s = pause_s
         self.do: Callable[..., Any] = _do
         """Runs an executor job, given its function and arguments."""
+        self.delay_s: Callable[[], float] = lambda: 0.0
+        """Returns how much longer the next executor job takes, because of a fault."""
         self.set_task_factory(_make_task)
 
     def time(self) -> float:
@@ -124,6 +126,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Run the job in this thread, immediately or after a simulated delay."""
         future: asyncio.Future[_T] = self.create_future()
         pause_s = self._pause_s() if self._pause_s is not None else 0.0
+        pause_s += self.delay_s()
         if pause_s > 0:
             self.call_later(pause_s, self._work, future, func, *args)
         else:

@@ -18,13 +18,15 @@ class Trace:
 
 
 class TraceHandler(logging.Handler):
-    """Copies the services' log records into the trace."""
+    """Copies the services' log records into the trace, and passes them to a check."""
 
-    def __init__(self, trace: Trace) -> None:
+    def __init__(self, trace: Trace, check: Callable[[logging.LogRecord], None]) -> None:
         super().__init__(logging.WARNING)
         self._trace = trace
+        self._check = check
 
     def emit(self, record: logging.LogRecord) -> None:
         """See logging.Handler."""
         error = f" {record.exc_info[1]!r}" if record.exc_info else ""
         self._trace.record(f"log: {record.getMessage()}{error}")
+        self._check(record)

@@ -9,9 +9,10 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import partial
+from itertools import product
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.partitions import COORDINATOR, all_partitions, with_coordinator
@@ -25,11 +26,12 @@ from contracts.subjects import (
 )
 from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from infra.backup.archive import Archive
-from infra.backup.locations import Folder
 from infra.broker.port import BrokerError, StoredMessage
 from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
+from simulation.backup.location import SimulatedFolder, StorageFaults
+from simulation.backup.services import BackupProcess, CopierProcess, ServiceProcess, choose_plan
 from simulation.broker.jetstream import Stream
 from simulation.broker.watched import WatchedServer
 from simulation.cases import (
@@ -76,8 +78,14 @@ _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
 _CLOCK_RATES: Final = (0.98, 1.0, 1.0, 1.02)
 _REPLICATED_SHARE: Final = 0.8
+_TWO_BACKUPS_SHARE: Final = 0.2
 _STALL_SHARE: Final = 0.25
 _STALLS_S: Final = (0.02, 0.1, 0.3, 2.0)
+_PART_BYTES: Final = (300, 1_000)
+"""Parts are tiny, so that archiving happens often."""
+
+_T = TypeVar("_T")
+_Backup = TypeVar("_Backup", bound=BackupProcess)
 
 
 class _WatchedArchive(Archive, frozen=True, kw_only=True):
@@ -126,6 +134,7 @@ class World:
         before_midnight_ms = calendar.choice(_MIDNIGHTS_MS) - calendar.randint(4_000, 16_000)
         self._start_ms = before_midnight_ms if self.crosses_midnight else _MIDDAY_MS
         self.clock_skew_s = 0.0
+        self._latest_before_jump_ms = 0
         self.jumped_forward_s = 0.0
         """The sum of the wall clock's forward jumps."""
         # Each label seeds a random stream, so changing one changes what every seed does.
@@ -153,12 +162,32 @@ class World:
         self._stopped: Sequence[Process] = ()
         self._out: dict[Process, Outage] = {}
         """The processes that stay out until `bring_back`."""
-        self.archive = self._make_archive(folder, Random(f"{seed} archive"))
+        self.on_truncated: Callable[[Stream], None] = lambda _stream: None
+        self._part_bytes = Random(f"{seed} archive").choice(_PART_BYTES)
+        self.storage_faults = StorageFaults(Random(f"{seed} storage"), self.faults, self.crash)
+        loop.delay_s = self.storage_faults.delay_s
+        self._server_count = 0
+        self.use_location(folder / "backup")
         self.deploy(self.new_server(), slots)
+
+    def use_location(self, path: Path) -> None:
+        """Back the next deployment up in this folder."""
+        path.mkdir(exist_ok=True)
+        self.location = SimulatedFolder(path, self.storage_faults)
+        self.archive = _WatchedArchive(
+            self.location,
+            keep_bytes=2 * self._part_bytes,
+            part_bytes=self._part_bytes,
+            cases=self.cases,
+        )
 
     def new_server(self) -> WatchedServer:
         """Return an empty server, which has no delays or faults until it is deployed."""
-        return WatchedServer(self._now_ns, self._violate, is_replicated=self._is_replicated)
+        server = WatchedServer(self._now_ns, self._violate, is_replicated=self._is_replicated)
+        self._server_count += 1
+        server.generation = self._server_count
+        server.on_truncated = self._note_truncated
+        return server
 
     def deploy(self, server: WatchedServer, slots: SlotMap) -> None:
         """Set up processes with empty folders around a server, in the place of any former ones."""
@@ -195,14 +224,18 @@ class World:
             process.cluster_version = self.cluster_version
         for proxy in self.proxies:
             proxy.wall_ms = partial(self._skewed_ms, self._skews.choice(_PROXY_SKEWS_MS))
+        self.backup_processes = self._backup_pairs(Random(f"{seed} backup"))
         self._wanted: list[Process] = [
             *(present for present, _ in self._pairs),
             *self.readers[::2],
             *self.proxies,
+            *self.backup_processes[::2],
         ]
         self.readers[0].is_alone = self.has_only_reader
         if self._rng.random() < 0.5 and not self.has_only_reader:
             self._wanted += self.readers[1::2]
+        if Random(f"{seed} second backup").random() < _TWO_BACKUPS_SHARE:
+            self._wanted += self.backup_processes[1::2]
         if self._rng.random() < 0.5:
             self._wanted += [standby for _, standby in self._pairs]
         for process in self.processes:
@@ -216,7 +249,22 @@ class World:
     @property
     def processes(self) -> list[Process]:
         """Return all processes, running or not, in pairs that can do each other's work."""
+        return [*self.payment_processes, *self.backup_processes]
+
+    @property
+    def payment_processes(self) -> list[Process]:
+        """Return the processes for which a payment may wait."""
         return [*self.writers, *self.readers, *self.proxies]
+
+    @property
+    def timeline(self) -> str:
+        """Return the id of the deployed wallet's timeline in the backup."""
+        return str(self.server.generation)
+
+    @property
+    def latest_ms(self) -> int:
+        """Return the latest time that the wall clock has shown, even if it has jumped back."""
+        return max(self._latest_before_jump_ms, self.now_ms())
 
     @property
     def alive(self) -> list[Process]:
@@ -237,6 +285,17 @@ class World:
     def missing_cases(self) -> list[str]:
         """Return the hard cases that this run has yet to reach."""
         return [case for case in REQUIRED_PER_RUN if not self.cases[case]]
+
+    def guarded(self, take: Callable[[_T], None]) -> Callable[[_T], None]:
+        """Wrap a callback so that a failed check ends the run instead of raising in the caller."""
+
+        def guarded(what: _T) -> None:
+            try:
+                take(what)
+            except InvariantError as violation:
+                self.on_violation(violation)
+
+        return guarded
 
     # --- lifecycle and faults ---
 
@@ -381,6 +440,7 @@ class World:
         """Step the wall clock of all machines."""
         self.faults["clock forward" if by_s > 0 else "clock back"] += 1
         self.trace.record(f"the clock jumps by {by_s:.3f} s")
+        self._latest_before_jump_ms = self.latest_ms
         self.clock_skew_s += by_s
         self.jumped_forward_s += max(by_s, 0.0)
 
@@ -405,7 +465,7 @@ class World:
 
     def damage_file(self, rng: Random) -> None:
         """Corrupt an archive file and a writer's or reader's file; usually crash that process."""
-        self._damage_archive(self._archive_folder, rng)
+        self._damage_archive(self.location.path, rng)
         process = rng.choice((*self.writers, *self.readers))
         damaged = damage(process.settings.data_dir / "history", rng)
         if damaged is None:
@@ -439,20 +499,33 @@ class World:
             self._loop.resume(connection)
 
     def _named(self, name: str) -> str:
-        """Return a name that nothing had before the latest split."""
-        return f"{name}-of-{self.slots.partition_count}" if self.slots.former_counts else name
+        """Return a name that nothing had before the latest split or restore."""
+        return f"{name}-of-{self.timeline}" if self.server.generation > 1 else name
 
-    def _make_archive(self, folder: Path, rng: Random) -> Archive:
-        """Return an archive with tiny parts, so that archiving happens often."""
-        self._archive_folder = folder / "backup"
-        self._archive_folder.mkdir()
-        part_bytes = rng.choice((300, 1_000))
-        return _WatchedArchive(
-            Folder(self._archive_folder),
-            keep_bytes=2 * part_bytes,
-            part_bytes=part_bytes,
-            cases=self.cases,
-        )
+    def _backup_pairs(self, rng: Random) -> list[BackupProcess]:
+        """Return two instances of the backup service, and two of each copier."""
+        marks_dir = None if self._is_replicated else self.writers[0].settings.data_dir
+        plan = choose_plan(rng, self._part_bytes, marks_dir, self.now_ms)
+        count = self.slots.partition_count
+
+        def create(kind: type[_Backup], name: str) -> _Backup:
+            process = kind(
+                self._named(name),
+                self.server,
+                self.folder,
+                rng,
+                partition_count=count,
+                archive=self.archive,
+            )
+            process.plan = plan
+            return process
+
+        processes: list[BackupProcess] = [create(ServiceProcess, f"b{letter}") for letter in "ab"]
+        for number, letter in product(range(min(plan.copier_count, count)), "ab"):
+            copier = create(CopierProcess, f"c{number}{letter}")
+            copier.number = number
+            processes.append(copier)
+        return processes
 
     def _damage_archive(self, folder: Path, rng: Random) -> None:
         """Flip a bit in an archived part, which its parity repairs."""
@@ -539,6 +612,10 @@ class World:
 
     def _now_ns(self) -> int:
         return self._start_ms * 1_000_000 + int((self.now_s() + self.clock_skew_s) * 1e9)
+
+    def _note_truncated(self, stream: Stream) -> None:
+        if stream is self.server.streams.get(stream.name):
+            self.on_truncated(stream)
 
     def _note_stored(self, stream: Stream, message: StoredMessage) -> None:
         if not stream.subjects:

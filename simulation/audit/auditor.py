@@ -328,8 +328,9 @@ class Auditor:
         command = self._commands.get((position.sender_id, position.number))
         if command is None:
             raise InvariantError("no command caused this event")
-        owner = self.books.partition_of(command.routing_account_id)
-        check(owner == position.partition, "the command was decided by another partition")
+        if not isinstance(command, CloseTimestamp):  # the backup sends it to any partition
+            owner = self.books.partition_of(command.routing_account_id)
+            check(owner == position.partition, "the command was decided by another partition")
         self._deciders[type(command)](command, event, position)
 
     def _epoch_opened(self, event: EpochOpened, position: Position) -> None:

@@ -124,6 +124,8 @@ class MemoryMessages:
         """The current TCP connection, replaced on each reconnect."""
         self.blanked_subjects: frozenset[str] = frozenset()
         """On these subjects, this connection sends and receives messages without their content."""
+        self.request_delay_s: Callable[[], float] | None = None
+        """Returns how long the next request waits before this connection handles it."""
         self._is_cut = False
         self._closed = asyncio.Event()
         self._bug: Exception | None = None
@@ -205,6 +207,10 @@ class MemoryMessages:
     async def _respond(
         self, responder: Responder, requester: TcpConnection, request: OpenRequest, data: bytes
     ) -> None:
+        if self.request_delay_s is not None:
+            await asyncio.sleep(self.request_delay_s())
+            if self._closed.is_set():
+                return
         try:
             response = await responder(data)
         except Exception:  # noqa: BLE001  # as over a network: no response, and a log line

@@ -47,6 +47,12 @@ class WatchedServer(MemoryServer):
         self.first_lost: dict[str, list[bytes]] = {}
         """For the subjects that are watched, the first few messages that no stream accepted."""
         self._absences: list[_Absence] = []
+        self.on_truncated: Callable[[Stream], None] = lambda _stream: None
+
+    def truncate(self, name: str, first: int) -> None:
+        """See JetStream."""
+        super().truncate(name, first)
+        self.on_truncated(self.stream(name))
 
     def store(self, subject: str, data: bytes) -> None:
         """See JetStream."""

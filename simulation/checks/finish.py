@@ -50,9 +50,7 @@ class FinalChecks:
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
         # Holds expire by their writers' clocks, which converge on a jump in twice its size.
         await self._until(self._expiring, _UNFINISHED_S_MAX + 2 * self._world.jumped_forward_s)
-        for transfer in self._books.transfers.values():
-            check(not transfer.branches_disagree, f"{transfer.key}: the branches disagree")
-        check(not any(self._books.in_transit_minor.values()), "money is still in transit")
+        await self.check_settled()
         self._auditor.phantoms.check()
         await self._until(self._not_ready, _READY_S_MAX)
         self._check_replay()
@@ -69,6 +67,13 @@ class FinalChecks:
         for reader in self._world.readers:
             self._world.crash(reader)
         await self._check_readers(self._gateway())
+
+    async def check_settled(self) -> None:
+        """Check that every payment ends by itself, with one outcome on all its sides."""
+        await self._until(self._in_progress, _UNFINISHED_S_MAX)
+        for transfer in self._books.transfers.values():
+            check(not transfer.branches_disagree, f"{transfer.key}: the branches disagree")
+        check(not any(self._books.in_transit_minor.values()), "money is still in transit")
 
     async def _until(self, problem: Any, for_s: float) -> None:
         """Wait until `problem()` returns None. Raise InvariantError after `for_s`."""

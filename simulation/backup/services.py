@@ -1,0 +1,136 @@
+"""The real backup service and its copiers, as simulated processes."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from ewallet.backup.service.bootstrap import (
+    BackupContext,
+    BackupSettings,
+    serve_backup,
+    serve_copier,
+)
+from ewallet.backup.service.cut_writer import Limits
+from ewallet.backup.service.metrics import BackupMetrics
+from infra.backup.cut_counter import CutCounter
+from infra.broker.slot_map import read_slot_map
+from infra.recovery.divergence import why_left_behind
+from infra.runtime.process import FatalError, retry_until_success
+from simulation.broker.broker import MemoryBroker
+from simulation.processes import Process
+
+_COPIER_COUNTS: Final = (0, 0, 1, 2, 2, 3)
+_SNAPSHOTS_SHARE: Final = 0.25
+"""Few backups have snapshots, because they take most of the backup's CPU time."""
+_SNAPSHOT_EVENTS: Final = 400
+_LATE_S_MAX: Final = 0.5
+
+
+@dataclass(frozen=True, kw_only=True)
+class BackupPlan:
+    """What the processes of one deployment's backup have in common."""
+
+    copier_count: int
+    publishes_snapshots: bool
+    limits: Limits
+    marks_dir: Path | None
+    """The data folder of an embedded wallet, or None in a cluster."""
+    now_ms: Callable[[], int]
+
+
+def choose_plan(
+    rng: Random, part_bytes: int, marks_dir: Path | None, now_ms: Callable[[], int]
+) -> BackupPlan:
+    """Return a plan whose limits are so small that a short run stores and prunes full cuts."""
+    limits = Limits(
+        part_bytes=part_bytes,
+        increments=rng.choice((1, 3, 8)),
+        superseded_ms=rng.choice((0, 5_000)),
+        idle_listing_ms=rng.choice((0, 20_000)),
+        concurrent_parts=rng.choice((1, 4)),
+        reads_in_bulk=marks_dir is not None,
+    )
+    return BackupPlan(
+        copier_count=rng.choice(_COPIER_COUNTS),
+        publishes_snapshots=rng.random() < _SNAPSHOTS_SHARE,
+        limits=limits,
+        marks_dir=marks_dir,
+        now_ms=now_ms,
+    )
+
+
+class BackupProcess(Process):
+    """A process that writes to the location. It builds its snapshots without child processes."""
+
+    writes_backup = True
+    plan: BackupPlan
+    stop: asyncio.Event
+    """Setting it has the effect of SIGTERM."""
+    metrics: BackupMetrics | None = None
+    """None while the process starts."""
+
+    def forget(self) -> None:
+        """See Process."""
+        super().forget()
+        self.stop = asyncio.Event()
+        self.metrics = None
+
+    def _context(self, connection: MemoryBroker) -> BackupContext:
+        archive, secret = self.settings.required_backup()
+        settings = BackupSettings(
+            archive=archive,
+            backup_secret=secret,
+            data_dir=self.settings.data_dir,
+            snapshot_events=_SNAPSHOT_EVENTS,
+            publishes_snapshots=self.plan.publishes_snapshots,
+            copier_count=self.plan.copier_count,
+        )
+        return BackupContext(
+            broker=connection,
+            settings=settings,
+            location=archive.location,
+            marks_dir=self.plan.marks_dir,
+            limits=self.plan.limits,
+            stop=self.stop,
+            on_ready=self._note_ready,
+            now_ms=self.plan.now_ms,
+            new_id=lambda: self.rng.randbytes(8).hex(),
+        )
+
+    async def _note_ready(self, metrics: BackupMetrics) -> None:
+        self.metrics = metrics
+
+
+class ServiceProcess(BackupProcess):
+    """The backup service."""
+
+    role = "backup service"
+
+    async def serve(self, connection: MemoryBroker) -> None:
+        """Make the start's check of `ewallet up`, and run as `ewallet backup run` does."""
+        await retry_until_success(connection, partial(read_slot_map, connection), "the slot map")
+        archive, secret = self.settings.required_backup()
+        data_dir = self.plan.marks_dir
+        if data_dir is not None:
+            CutCounter(data_dir, archive.location).provide()
+        check = partial(why_left_behind, connection, archive.location, secret, data_dir)
+        if reason := await retry_until_success(connection, check, "the journals"):
+            raise FatalError(reason)
+        await serve_backup(self._context(connection))
+
+
+class CopierProcess(BackupProcess):
+    """A copier. Copiers that read at the same moment would hide a cut's missing rounds."""
+
+    role = "copier"
+    number: int
+
+    async def serve(self, connection: MemoryBroker) -> None:
+        """Run as `ewallet backup run --copier` does, but begin each step a little late."""
+        late_s_max = self.rng.choice((0.0, _LATE_S_MAX))
+        connection.request_delay_s = lambda: late_s_max * self.rng.random()
+        await serve_copier(self.number, self._context(connection))
