@@ -227,6 +227,10 @@ stale-reads: $(DEV)   ## provoke stale reads on such a cluster, with one and fou
 disk-faults: $(DEV)   ## power cuts and frozen disks under one wallet; needs root, FUSE, and mkfs for ext4, XFS and Btrfs
 	unshare --mount $(BIN)/pytest -m external tests/disks $(OPTIONS)
 
+.PHONY: churn
+churn: $(DEV)         ## 30 minutes of rude visits to one proxy, whose memory must level off: make churn OPTIONS="--minutes 6"
+	$(BIN)/python -m tests.churn $(OPTIONS)
+
 .PHONY: s3
 s3: $(DEV)            ## the archive and backups against a real S3 server, which is installed if missing
 	tests/provide-program weed seaweedfs=4.18

@@ -191,6 +191,17 @@ CHECKS: Final = {
         (*_HOSTS, _S3),
         after_failed="soak",
     ),
+    "churn": Check(
+        "make churn",
+        subject=(
+            "infra/runtime/process.py",
+            "proxy/access",
+            "proxy/http",
+            "proxy/live",
+            "requirements/base.txt",  # aiohttp and uvloop hold most of a connection's state
+            ":!proxy/http/endpoints",
+        ),
+    ),
     "kubernetes": Check(
         "make k8s",
         (prerequisites.images, prerequisites.previous_release, _S3, fetched("helm"), kubernetes),

@@ -39,7 +39,11 @@ def attributes_read_by(kind: type) -> set[str]:
         (wire, Subscription, {"_remove_sub"}),
         (wire, Parser, {"_process_msg"}),
         (wire, TcpTransport, {"_io_reader", "_io_writer"}),
-        (connection, web.RequestHandler, {"_request_count", "_data_received_cb"}),
+        (
+            connection,
+            web.RequestHandler,
+            {"_request_count", "_data_received_cb", "_messages", "_parser"},
+        ),
         (connection, web.WebSocketResponse, {"_reader"}),
         (connection, WebSocketDataQueue, {"_size", "_buffer"}),
     ],

@@ -84,6 +84,7 @@ class Connection(web.RequestHandler):
     __slots__ = (
         "_body",
         "_counted",
+        "_disconnection",
         "_head_bytes",
         "_is_body_ignored",
         "_is_half_closed",
@@ -118,6 +119,8 @@ class Connection(web.RequestHandler):
         self._received_us = 0
         """When the request in progress arrived, Unix µs; 0 unless it has yet to be sampled."""
         self._trace: Trace | None = None
+        self._disconnection: ConnectionError | None = None
+        """What `handle_error` has raised, if the client could no longer get a response."""
         self._responses = 0
         self._is_half_closed = False
         self._received_bytes = 0
@@ -131,11 +134,31 @@ class Connection(web.RequestHandler):
 
     async def start(self) -> None:
         """Serve requests, unless the connection was rejected: aiohttp would log a traceback."""
-        if self.transport is not None:
-            try:
+        try:
+            if self.transport is not None:
                 await super().start()
-            except UnicodeError:  # aiohttp can't decode the host of a target such as http://xn--/
-                self.force_close()
+        except UnicodeError:  # aiohttp can't decode the host of a target such as http://xn--/
+            self.force_close()
+        finally:
+            self._forget_requests()
+
+    def _forget_requests(self) -> None:
+        """Break the reference cycles of unfinished requests, which a service hardly ever collects.
+
+        aiohttp keeps errors in local variables of the frames in their own tracebacks.
+        """
+        self.close()  # nothing more is parsed
+        self._request = self._task = None
+        self._body = EMPTY_PAYLOAD
+        _drop_traceback(self._disconnection)
+        for message, _ in self._messages:
+            _drop_traceback(getattr(message, "exc", None))  # only a malformed request has one
+        self._messages.clear()
+
+    def discard_if_unused(self) -> None:
+        """Break the reference cycle with the parser, if the connection was never established."""
+        if self.transport is None:
+            self._parser = None
 
     def begin(self, request: web.BaseRequest) -> None:
         """Record the request that is about to be handled, and give its task the request id."""
@@ -182,8 +205,7 @@ class Connection(web.RequestHandler):
             self._unread = None
             self.listener = None
             # If the client just disconnected, aiohttp keeps an error in a reference cycle.
-            if error := websocket.exception():
-                error.__traceback__ = error.__context__ = None
+            _drop_traceback(websocket.exception())
 
     def _count_received(self) -> None:
         """Update the receive backlog. A write's body is exempt: its endpoint limits it."""
@@ -357,9 +379,10 @@ class Connection(web.RequestHandler):
         if self.listener is not None:
             self.listener.send_queue.resume()
 
-    def connection_lost(self, exc: BaseException | None) -> None:
+    def connection_lost(self, exc: BaseException | None) -> None:  # noqa: ARG002
         """Cancel a read whose client has disconnected. Writes run to completion."""
-        super().connection_lost(exc)
+        # Given the error, aiohttp would raise it in the handler, and leave a reference cycle.
+        super().connection_lost(None)
         # Break the reference cycles through the request's body and through a WebSocket's heartbeat.
         self._body = EMPTY_PAYLOAD
         self._data_received_cb = None
@@ -386,17 +409,26 @@ class Connection(web.RequestHandler):
         if isinstance(exc, ConnectionError) or request.writer.output_size > 0:
             if not isinstance(exc, ConnectionError | Problem | None):
                 self.log_exception("A bug broke off a response. Report it.", exc_info=exc)
-            raise ConnectionError("a response can no longer be sent to the client") from exc
+            _drop_traceback(exc)
+            self._disconnection = ConnectionError("a response can no longer be sent to the client")
+            raise self._disconnection
         if isinstance(exc, Problem):
             problem = exc
         elif status == HTTPStatus.BAD_REQUEST:  # not logged, so clients can't flood the log
             problem = Problem(HEADERS_TOO_LARGE if isinstance(exc, LineTooLong) else MALFORMED_HTTP)
+            _drop_traceback(exc)
         else:
             problem = self.report_bug(exc)
         response = problem_response(problem)
         if problem.kind in _CLOSES_CONNECTION:
             response.force_close()
         return response
+
+
+def _drop_traceback(error: BaseException | None) -> None:
+    """Release the frames of a handled error, which may refer to that error in turn."""
+    if error is not None:
+        error.__traceback__ = error.__context__ = error.__cause__ = None
 
 
 def _taints_parser(request: web.BaseRequest) -> bool:

@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import Struct
 
 from proxy.http.certificate import Certificate
+from proxy.http.connection import Connection
 from proxy.http.server import HttpServer
 
 _log = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ class Handshakes:
 
     def __init__(
         self,
-        serve: Callable[[], asyncio.BaseProtocol],
+        serve: Callable[[], Connection],
         certificate: Certificate,
         limits: HandshakeLimits,
     ) -> None:
@@ -81,14 +82,19 @@ class Handshakes:
 
     async def _handshake(self, client: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        with suppress(OSError):  # not a TLS client, certificate rejected, or disconnected
+        connection = self._serve()
+        try:
             await loop.connect_accepted_socket(
-                self._serve,
+                lambda: connection,
                 client,
                 ssl=self._certificate.context(),
                 ssl_handshake_timeout=self._limits.timeout_s,
                 ssl_shutdown_timeout=_TLS_SHUTDOWN_TIMEOUT_S,
             )
+        except OSError:
+            pass  # not a TLS client, certificate rejected, or disconnected
+        finally:
+            connection.discard_if_unused()
 
 
 class OpenPort:

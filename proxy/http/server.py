@@ -47,7 +47,7 @@ class HttpServer(web.Server):
         self._open_connections = 0
         self._all_closed = asyncio.Event()
 
-    def __call__(self) -> web.RequestHandler:
+    def __call__(self) -> Connection:
         """Return the asyncio protocol for a new connection."""
         return Connection(
             self,

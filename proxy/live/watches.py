@@ -155,10 +155,14 @@ class Watches:
         while True:
             await self._has_gaps.wait()
             self._has_gaps.clear()
-            for feed in self._feeds.values():
-                for gaps in feed.next_gaps(CHANGES_QUERY_ACCOUNTS_MAX):
-                    tasks.create_task(self._backfill(feed, gaps))
+            self._start_backfills(tasks)
             await asyncio.sleep(_COALESCE_S)
+
+    def _start_backfills(self, tasks: asyncio.TaskGroup) -> None:
+        """Start a query for each chunk of gaps. In the endless loop, `gaps` would pin listeners."""
+        for feed in self._feeds.values():
+            for gaps in feed.next_gaps(CHANGES_QUERY_ACCOUNTS_MAX):
+                tasks.create_task(self._backfill(feed, gaps))
 
     async def _backfill(self, feed: Feed[Listener], gaps: list[OpenGap[Listener]]) -> None:
         """Query a reader for the changes that listeners have missed, and deliver them."""

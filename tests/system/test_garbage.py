@@ -6,7 +6,6 @@ kept with its traceback, a task that is kept after its end, or a bound method th
 
 import asyncio
 import json
-import os
 import signal
 from pathlib import Path
 from typing import Final
@@ -21,13 +20,13 @@ from ewallet.host.ports import free_loopback_ports
 from ewallet_client import AsyncWalletClient, RejectedError
 from ewallet_client.types import LegRequest
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES
+from tests.support.garbage import GarbageProbe
 from tests.support.polling import until
 from tests.system.bank import ACCOUNTS, PROTOCOLS, STALL_S_MAX, open_accounts
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
-PROBE: Final = Path(__file__).parents[1] / "support" / "garbage_probe"
 SERVICES: Final = ("proxy", "writer", "reader", "backup")
 PAYER: Final = "issuer"
 PAYEES: Final = ACCOUNTS[:5]
@@ -39,9 +38,9 @@ ROUNDS_MAX: Final = 3
 
 async def test_steady_work_and_reconnections_leave_no_garbage(stack: Stack, tmp_path: Path) -> None:
     (metrics_port,) = free_loopback_ports(1)
+    probe = GarbageProbe(tmp_path)
     stack.configure(
-        PYTHONPATH=str(PROBE),
-        GARBAGE_REPORTS=str(tmp_path),
+        **probe.variables,
         EWALLET_PARTITIONS="2",
         EWALLET_SNAPSHOT_EVENTS=str(SNAPSHOT_EVENTS),
         EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS),
@@ -52,28 +51,24 @@ async def test_steady_work_and_reconnections_leave_no_garbage(stack: Stack, tmp_
         await client.open_account(PAYER, "USD", "1000000.00")
     _await_backup_log(stack, "The backup is up to date")
     await _work(stack.url)
-    garbage = _collect_garbage(stack, tmp_path)  # that of the start
+    garbage = _collect_garbage(stack, probe)  # that of the start
     for _ in range(ROUNDS_MAX):
         await _interrupt_nats(stack)
         await _work(stack.url)
         assert await _status_of("GET", f"http://127.0.0.1:{metrics_port}/metrics") == 200
-        garbage = _collect_garbage(stack, tmp_path)
+        garbage = _collect_garbage(stack, probe)
         if not garbage:
             break
     assert not garbage, json.dumps(garbage, indent=2)
 
 
-def _collect_garbage(stack: Stack, reports: Path) -> dict[str, dict[str, int]]:
+def _collect_garbage(stack: Stack, probe: GarbageProbe) -> dict[str, dict[str, int]]:
     """Return the objects by type that each service has left since the last call, if any."""
     garbage = {}
     for service in SERVICES:
         (pid,) = stack.pids(service)
-        report = reports / str(pid)
-        os.kill(pid, signal.SIGUSR1)
-        until(report.exists, bool)
-        if counts := json.loads(report.read_text()):
+        if counts := probe.collect(pid):
             garbage[service] = counts
-        report.unlink()
     return garbage
 
 

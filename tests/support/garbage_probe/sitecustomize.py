@@ -1,7 +1,8 @@
 """Reports the cyclic garbage of each process that has this folder on PYTHONPATH.
 
 The garbage collector is off. On SIGUSR1, a process counts its unreachable objects by type, collects
-them, and writes the counts to `$GARBAGE_REPORTS/<process id>` as JSON.
+them, and writes the counts to `$GARBAGE_REPORTS/<process id>` as JSON. On SIGUSR2, it reports its
+reachable objects instead, and collects nothing.
 """
 
 import gc
@@ -44,13 +45,16 @@ def _name(value: object) -> str:
     return type(value).__qualname__
 
 
-def _report(*_: object) -> None:
+def _report(number: int, _frame: object) -> None:
     gc.unfreeze()
     switch_s = sys.getswitchinterval()
     sys.setswitchinterval(600)  # other threads must not change references meanwhile
     counts = Counter(map(_name, _unreachable().values()))
+    if number == signal.SIGUSR2:
+        counts = Counter(map(_name, gc.get_objects())) - counts
+    else:
+        gc.collect()
     sys.setswitchinterval(switch_s)
-    gc.collect()
     report = Path(os.environ["GARBAGE_REPORTS"], str(os.getpid()))
     draft = report.with_suffix(".draft")
     draft.write_text(json.dumps(counts))
@@ -59,3 +63,4 @@ def _report(*_: object) -> None:
 
 gc.disable()
 signal.signal(signal.SIGUSR1, _report)
+signal.signal(signal.SIGUSR2, _report)
