@@ -21,7 +21,14 @@ from bench.reports.comparison import (
     speed_text,
 )
 from bench.reports.estimates import LIVE_HEAD, PAIRS_HEAD, Pairs, pairs_row
-from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
+from bench.reports.fairness import (
+    FAIRNESS_HEAD,
+    FLOODS_HEAD,
+    FloodImpact,
+    Impact,
+    fairness_row,
+    flood_rows,
+)
 from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
 from bench.reports.million import STAGES_HEAD, Round, round_of, stage_rows, totals, verdict
@@ -135,6 +142,10 @@ def _fairness(run: str, summaries: Sequence[Impact]) -> dict[str, str]:
     return {"fairness": f"{run}\n\n{markdown(FAIRNESS_HEAD, map(fairness_row, summaries))}"}
 
 
+def _floods(run: str, summaries: Sequence[FloodImpact]) -> dict[str, str]:
+    return {"floods": f"{run}\n\n{markdown(FLOODS_HEAD, flood_rows(summaries))}"}
+
+
 def _contention(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     return {"contention": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}"}
 
@@ -234,6 +245,7 @@ KINDS: Final = {
     "latency": Kind(Load, _latency, {"latency": latency_plot}),
     "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),
+    "floods": Kind(FloodImpact, _floods, {}),
     "contention": Kind(Cost, _contention, {}),
     "live": Kind(Pairs, _live, {}),
     "sharding": Kind(Cost, _sharding, {}),

@@ -4,6 +4,8 @@ The heavy client has an account with 10,000 holds and thousands of entries in se
 one read on 500 connections. In the control it reads its balance. Meanwhile the other client, with
 a key of its own, sends 50 transfers and reads 50 balances and statements a second, however long
 they take.
+
+Then a client floods the proxy's parsers, while the other one sends one transfer after another.
 """
 
 import asyncio
@@ -11,27 +13,41 @@ import sys
 import tempfile
 import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import asdict, replace
+from http import HTTPStatus
 from itertools import repeat
 from pathlib import Path
+from statistics import median
 from typing import Final
+from urllib.parse import urlsplit
 
 import aiohttp
 import uvloop
 
 from bench.loads import accounts, hostile
 from bench.loads.accounts import Headers, Write
+from bench.loads.floods import Flood, floods, send_flood
 from bench.loads.wrk import require_wrk, run_wrk
 from bench.reports.comparison import table
-from bench.reports.fairness import FAIRNESS_HEAD, Impact, Sample, fairness_row, impact_of
+from bench.reports.fairness import (
+    FAIRNESS_HEAD,
+    FLOODS_HEAD,
+    FloodImpact,
+    Impact,
+    Sample,
+    fairness_row,
+    flood_rows,
+    impact_of,
+)
 from bench.reports.results import write_document
 from bench.rig import machine
 from bench.rig.processes import Running
 from bench.rig.segments import FILLER_IDS, Segments
 from bench.rig.signals import exit_on_signals
 from bench.rig.usage import usage_when_idle
-from bench.rig.wallet import fetch, new_key, wallet_with_a_key
+from bench.rig.wallet import fetch, new_key, wallet, wallet_with_a_key
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments
 
 DEFAULTS: Final = Settings(seconds=5, rounds=1, accounts=len(FILLER_IDS))
@@ -40,6 +56,7 @@ HOLDS: Final = 10_000
 CONNECTIONS: Final = 500
 HEAVY: Final = f"/wallet/accounts/{FILLER_IDS[0]}"
 PAYER, PAYEE = "payer", "payee"
+LEG: Final = {"from_account_id": PAYER, "to_account_id": PAYEE, "amount": "1", "currency": "USD"}
 INTERVAL_SECONDS: Final = 0.02
 LEAD_SECONDS: Final = 1
 """How long the heavy client runs before the other one starts, and after its last request."""
@@ -50,14 +67,16 @@ def main() -> int:
     exit_on_signals()
     try:
         require_wrk()
-        _run(read_settings(default=DEFAULTS))
+        settings = read_settings(default=DEFAULTS)
+        _run_reads(settings)
+        _run_floods(settings)
     except BenchError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     return 0
 
 
-def _run(settings: Settings) -> None:
+def _run_reads(settings: Settings) -> None:
     described = machine.describe(settings.folder or Path(tempfile.gettempdir()))
     impacts: list[Impact] = []
     with (
@@ -99,6 +118,65 @@ def _run(settings: Settings) -> None:
     print(f"Written to {written}")
 
 
+def _run_floods(settings: Settings) -> None:
+    described = machine.describe(settings.folder or Path(tempfile.gettempdir()))
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as name,
+        # With several proxies, the two clients might not meet.
+        wallet(Path(name), 1, EWALLET_AUTH="1", EWALLET_PROXIES="1") as running,
+        ProcessPoolExecutor(1) as beside,
+    ):
+        url = running.base_url
+        other_key = new_key(Path(name), "other")
+        accounts.open_accounts(url, [PAYER, PAYEE], other_key)
+        by_title = floods(new_key(Path(name), "flood"))
+        rates: dict[str, list[float]] = {title: [] for title in by_title}
+        for _ in range(settings.rounds):
+            for title, flood in by_title.items():
+                usage_when_idle(running)
+                flooding = beside.submit(_flood, flood, url, settings.seconds + LEAD_SECONDS)
+                rates[title].append(uvloop.run(_transfer_rate(url, other_key, settings.seconds)))
+                flooding.result()
+        accounts.check_sum_is_zero(url, [PAYER, PAYEE], other_key)
+    impacts = [
+        FloodImpact(title, flood.connections, median(rates[title]))
+        for title, flood in by_title.items()
+    ]
+    print(f"\n{table(FLOODS_HEAD, flood_rows(impacts))}\n")
+    written = write_document(
+        "floods",
+        "bench.fairness",
+        replace(settings, accounts=2),
+        described | {"versions": running.versions},
+        summaries=[asdict(each) for each in impacts],
+    )
+    print(f"Written to {written}")
+
+
+def _flood(flood: Flood, base_url: str, seconds: int) -> None:
+    port = urlsplit(base_url).port
+    assert port is not None
+    uvloop.run(send_flood(flood, port, seconds))
+
+
+async def _transfer_rate(base_url: str, key: Headers, seconds: int) -> float:
+    """Send one transfer after another, and return how many completed per second."""
+    await asyncio.sleep(LEAD_SECONDS)
+    completed = 0
+    with suppress(TimeoutError):
+        async with (
+            aiohttp.ClientSession(base_url, headers=key) as session,
+            asyncio.timeout(seconds),
+        ):
+            while True:
+                body = LEG | {"transaction_id": str(uuid.uuid4())}
+                async with session.post("/wallet/transfer", json=body) as response:
+                    await response.read()
+                if response.status == HTTPStatus.CREATED:
+                    completed += 1
+    return completed / seconds
+
+
 def _prepare(running: Running) -> dict[str, str]:
     """Give the heavy client its history and holds. Return the path of each of its reads."""
     Segments(running).flush()  # its filler accounts get about 4,000 entries each
@@ -131,8 +209,7 @@ async def other_client(base_url: str, key: Headers, seconds: int) -> dict[str, l
     delays = [
         LEAD_SECONDS + index * INTERVAL_SECONDS for index in range(int(seconds / INTERVAL_SECONDS))
     ]
-    leg = {"from_account_id": PAYER, "to_account_id": PAYEE, "amount": "1", "currency": "USD"}
-    bodies = [leg | {"transaction_id": str(uuid.uuid4())} for _ in delays]
+    bodies = [LEG | {"transaction_id": str(uuid.uuid4())} for _ in delays]
     connector = aiohttp.TCPConnector(limit=0)
     async with aiohttp.ClientSession(base_url, connector=connector, headers=key) as session:
         transfers, balances, statements = await asyncio.gather(

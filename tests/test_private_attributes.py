@@ -10,13 +10,14 @@ from types import ModuleType
 import pytest
 from aiohttp import web
 from aiohttp._websocket.reader_py import WebSocketDataQueue
+from aiohttp.base_protocol import BaseProtocol
 from nats.aio.client import Client
 from nats.aio.subscription import Subscription
 from nats.aio.transport import TcpTransport
 from nats.protocol.parser import Parser
 
 from infra.broker.nats import wire
-from proxy.http import connection
+from proxy.http import connection, pacing
 
 
 def attributes_read_by(kind: type) -> set[str]:
@@ -46,6 +47,9 @@ def attributes_read_by(kind: type) -> set[str]:
         ),
         (connection, web.WebSocketResponse, {"_reader"}),
         (connection, WebSocketDataQueue, {"_size", "_buffer"}),
+        (pacing, web.RequestHandler, {"_messages", "_upgraded", "_payload_parser"}),
+        (pacing, BaseProtocol, {"_reading_paused", "_buffer_paused"}),
+        (pacing, BaseProtocol, {"_pause_transport_reading", "_resume_transport_reading"}),
     ],
     ids=[
         "client",
@@ -59,6 +63,9 @@ def attributes_read_by(kind: type) -> set[str]:
         "aiohttp",
         "websocket",
         "websocket queue",
+        "parsing",
+        "backpressure",
+        "pausing",
     ],
 )
 def test_the_library_still_uses_the_private_attributes_that_we_rely_on(

@@ -1,4 +1,4 @@
-"""The table of `bench.fairness`."""
+"""The tables of `bench.fairness`."""
 
 import math
 from collections.abc import Sequence
@@ -17,6 +17,7 @@ FAIRNESS_HEAD: Final = (
     "max ms",
     "503 or 504",
 )
+FLOODS_HEAD: Final = ("the flood", "the other client's transfers/s", "ratio to the control")
 
 
 class Sample(NamedTuple):
@@ -61,3 +62,23 @@ def fairness_row(impact: Impact) -> tuple[str, ...]:
         *(f"{ms:,.0f}" for ms in (impact.p50_ms, impact.p99_ms, impact.max_ms)),
         f"{impact.unanswered} of {impact.requests}",
     )
+
+
+@dataclass(frozen=True)
+class FloodImpact:
+    """The rate of the other client's consecutive transfers beside one flood."""
+
+    flood: str
+    connections: int
+    transfers_per_second: float
+
+
+def flood_rows(impacts: Sequence[FloodImpact]) -> list[tuple[str, ...]]:
+    """Return the texts under FLOODS_HEAD. The first flood on as many connections is the control."""
+    controls: dict[int, float] = {}
+    rows: list[tuple[str, ...]] = []
+    for impact in impacts:
+        rate = impact.transfers_per_second
+        control = controls.setdefault(impact.connections, rate)
+        rows.append((impact.flood, f"{rate:,.0f}", f"{rate / control:.2f}"))
+    return rows

@@ -204,7 +204,7 @@ def _credential_of(request: web.BaseRequest) -> str:
     for subprotocol in subprotocols_of(request):
         if subprotocol.startswith(_BEARER_SUBPROTOCOL):
             return subprotocol.removeprefix(_BEARER_SUBPROTOCOL)
-    cookie = request.cookies.get(COOKIE)
+    cookie = _session_cookie(request)
     if scheme or cookie is None:
         raise Problem(UNAUTHENTICATED)
     # CSRF protection: browsers omit `Origin` only from reads that no foreign page can see.
@@ -214,3 +214,10 @@ def _credential_of(request: web.BaseRequest) -> str:
         why = f"Only the wallet's own pages may use its cookie. {origin_mismatch(request)}"
         raise Problem(ORIGIN_NOT_ALLOWED, why)
     return cookie
+
+
+def _session_cookie(request: web.BaseRequest) -> str | None:
+    """Return the last such cookie. `request.cookies` would build an object for each other one."""
+    cookies = ";" + request.headers.get(hdrs.COOKIE, "").replace("; ", ";")
+    _, found, rest = cookies.rpartition(f";{COOKIE}=")
+    return rest.partition(";")[0].strip(' "') if found else None

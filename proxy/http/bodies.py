@@ -1,6 +1,7 @@
 """Read request bodies, enforcing size and time limits."""
 
 import asyncio
+from collections.abc import Mapping
 from typing import Final
 
 from aiohttp import HttpVersion11, hdrs, web
@@ -51,7 +52,7 @@ async def read_body(
 
 async def _rest_of_body(request: web.BaseRequest, bytes_max: int) -> bytes:
     """Return the whole body, or a prefix longer than `bytes_max` if it is too large."""
-    if (request.content_length or 0) > bytes_max:
+    if declared_length(request.headers) > bytes_max:
         raise Problem(BODY_TOO_LARGE)
     await _send_continue(request)
     content = request.content
@@ -67,6 +68,12 @@ async def _send_continue(request: web.BaseRequest) -> None:
     if request.version == HttpVersion11 and expectation.lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0  # or aiohttp would think that the response has started
+
+
+def declared_length(headers: Mapping[str, str]) -> int:
+    """Return a parsed request's Content-Length in bytes, or 0 if it has none."""
+    # The parser has checked the digits, but allows more leading zeros than `int` does.
+    return int(headers.get(hdrs.CONTENT_LENGTH, "").lstrip("0") or 0)
 
 
 def is_declared(request: web.BaseRequest, content_type: str) -> bool:

@@ -1,6 +1,6 @@
 """A client's connection: aiohttp's protocol, with quotas, half-close and problem documents.
 
-This is the only module that uses private attributes of aiohttp.
+Only this module and `pacing` use private attributes of aiohttp.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ from proxy.access.quota import Quota
 from proxy.http.app import App
 from proxy.http.backlog import Backlog
 from proxy.http.cors import cors_headers
+from proxy.http.pacing import PacedHandler
 from proxy.http.request_log import LOGGED_STATUSES, request_fields
 from proxy.http.whole_response import (
     StreamedResponse,
@@ -64,8 +65,8 @@ class _UnreadMessages:
         self._backlog = backlog
         self._caller = caller
 
-    def count(self) -> None:
-        size = self._queue._size - _FREE_BYTES  # noqa: SLF001
+    def count(self, unparsed_bytes: int) -> None:
+        size = unparsed_bytes + self._queue._size - _FREE_BYTES  # noqa: SLF001
         if size > 0:
             self._backlog.count(self._caller, self, size)
         else:
@@ -78,7 +79,7 @@ class _UnreadMessages:
         self._queue._buffer.clear()  # noqa: SLF001
 
 
-class Connection(web.RequestHandler):
+class Connection(PacedHandler):
     """A client connection. It counts against the caller that sent its latest valid request."""
 
     __slots__ = (
@@ -182,12 +183,24 @@ class Connection(web.RequestHandler):
         was_idle = not self._pending_requests()
         super().data_received(data)
         if self._unread is not None:
-            self._unread.count()
+            self.count_backlog()
             return
         self._received_bytes += len(data)
         is_about_to_begin = was_idle and self._pending_requests()
         if not is_about_to_begin:  # only `begin` can tell how much of it is a body
             self._count_received()
+
+    async def await_turn(self) -> None:
+        """Implement `PacedHandler.await_turn`. All connections of a caller share its turns."""
+        quota = self._quota or self.app.callers.anonymous
+        await quota.yield_to_others()
+
+    def count_backlog(self) -> None:
+        """Implement `PacedHandler.count_backlog`."""
+        if self._unread is None:
+            self._count_received()
+        else:
+            self._unread.count(len(self.unparsed))
 
     async def serve_websocket(
         self, websocket: web.WebSocketResponse, listener: WebSocketListener
@@ -198,8 +211,8 @@ class Connection(web.RequestHandler):
         self.listener = listener
         self._unread = _UnreadMessages(websocket, self.transport, backlog, self._caller)
         try:
-            self._unread.count()  # what arrived with the handshake
-            await listener.serve(websocket, on_read=self._unread.count)
+            self.count_backlog()  # what arrived with the handshake
+            await listener.serve(websocket, on_read=self.count_backlog)
         finally:
             backlog.release(self._unread)
             self._unread = None

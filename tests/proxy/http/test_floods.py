@@ -1,0 +1,134 @@
+"""A flood gets little work in each iteration of the event loop, so it slows only its sender."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import closing
+from typing import Any, Final
+
+import orjson
+import pytest
+from aiohttp import web
+
+from bench.loads.floods import CHUNK, FIRST_FRAGMENT, FRAGMENT, PING, PONG, handshake, head
+from proxy.access.authentication import COOKIE, Authenticator
+from proxy.access.identity import Scope
+from proxy.http.server import HttpServer
+from tests.proxy.access.issuer import guarded_wallet, key_for
+from tests.proxy.conftest import HttpWallet
+from tests.proxy.http.client_socket import ClientSocket, status_of
+from tests.proxy.world import DEADLINE_S
+
+pytestmark = pytest.mark.server
+
+UNITS: Final = 3_000
+UNITS_PER_ITERATION_MAX: Final = 200
+BATCH: Final = "POST /wallet/transfers"
+JSON: Final = {"Content-Type": "application/json"}
+CHUNKED: Final = head(BATCH, JSON | {"Transfer-Encoding": "chunked"})
+LAST_PING: Final = b"\x89\x84" + bytes(4) + b"last"
+LAST_PONG: Final = b"\x8a\x04last"
+
+
+async def iterations_until(wallet: HttpWallet, opening: bytes, sent: bytes, reply: bytes) -> int:
+    """Send bytes on a new connection, and count the loop's iterations until the reply arrives."""
+    reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
+    with closing(writer):
+        async with asyncio.timeout(DEADLINE_S):
+            writer.write(opening)
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(sent)
+            replied = asyncio.create_task(reader.readuntil(reply))
+            iterations = 0
+            while not replied.done():
+                await asyncio.sleep(0)
+                iterations += 1
+            await replied
+    return iterations
+
+
+@pytest.mark.parametrize("frame", [PING, PONG], ids=["pings", "pongs"])
+async def test_control_frames_take_turns_as_messages_do(wallet: HttpWallet, frame: bytes) -> None:
+    sent = frame * UNITS + LAST_PING
+    assert await iterations_until(wallet, handshake({}), sent, LAST_PONG) >= UNITS
+
+
+@pytest.mark.parametrize(
+    ("opening", "sent", "reply"),
+    [
+        (handshake({}), FIRST_FRAGMENT + FRAGMENT * UNITS + LAST_PING, LAST_PONG),
+        (head("GET /healthz", {}), CHUNKED + CHUNK * UNITS + b"0\r\n\r\n", b"HTTP/1.1 400"),
+    ],
+    ids=["empty fragments", "chunks of one byte"],
+)
+async def test_a_flood_is_parsed_a_little_at_a_time(
+    wallet: HttpWallet, opening: bytes, sent: bytes, reply: bytes
+) -> None:
+    iterations = await iterations_until(wallet, opening, sent, reply)
+    assert UNITS / iterations <= UNITS_PER_ITERATION_MAX
+
+
+async def test_more_connections_get_a_caller_no_more_turns(wallet: HttpWallet) -> None:
+    sent = FIRST_FRAGMENT + FRAGMENT * UNITS + LAST_PING
+    floods = [iterations_until(wallet, handshake({}), sent, LAST_PONG) for _ in range(64)]
+    iterations = max(await asyncio.gather(*floods))
+    assert len(floods) * UNITS / iterations <= 8 * UNITS_PER_ITERATION_MAX
+
+
+@pytest.mark.parametrize(
+    "upload",
+    [
+        head(BATCH, JSON | {"Content-Length": "250000"}) + b"\r\n" * 125_000,
+        CHUNKED + b"4000\r\n%b\r\n" % (b" " * 0x4000) * 15 + b"0\r\n\r\n",
+    ],
+    ids=["declared length", "large chunks"],
+)
+async def test_an_honest_upload_needs_few_iterations(wallet: HttpWallet, upload: bytes) -> None:
+    socket = ClientSocket()
+    connection = HttpServer(wallet.app)()
+    connection.connection_made(socket)
+    connection.data_received(upload)
+    for _ in range(25):
+        await asyncio.sleep(0)
+    assert socket.response.result().startswith(b"HTTP/1.1 400")  # it has only white space
+    connection.connection_lost(None)
+
+
+@pytest.mark.parametrize("chunk_bytes", [7, 5_000, 100_000])
+async def test_a_chunked_batch_arrives_whole(wallet: HttpWallet, chunk_bytes: int) -> None:
+    leg = {"from_account_id": "issuer", "to_account_id": "ann", "amount": "1", "currency": "USD"}
+    body = orjson.dumps([leg | {"transaction_id": f"t{number}"} for number in range(700)])
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for start in range(0, len(body), chunk_bytes):
+            yield body[start : start + chunk_bytes]
+
+    async with wallet.client.post("/wallet/transfers", data=chunks(), headers=JSON) as response:
+        assert (await response.read()).count(b'"completed"') == 700
+
+
+async def test_a_length_may_have_any_number_of_leading_zeros(wallet: HttpWallet) -> None:
+    length = {"Content-Length": "0" * 5_000 + "99999999"}
+    assert await status_of(HttpServer(wallet.app), head(BATCH, JSON | length)) == 413
+
+
+@pytest.mark.parametrize(
+    ("cookies", "status"),
+    [
+        ("{name}={key}", 200),
+        ('a=b;{name}="{key}"; c=d', 200),
+        ("a=b;" * 4_000 + " {name}={key}", 200),
+        ("other_{name}={key}", 401),
+        ("a={name}={key}", 401),
+    ],
+    ids=["alone", "quoted", "among thousands", "another name", "in a value"],
+)
+async def test_the_session_cookie_is_found_without_parsing_the_others(
+    monkeypatch: pytest.MonkeyPatch, cookies: str, status: int
+) -> None:
+    monkeypatch.delattr(web.BaseRequest, "cookies")
+    key, stored = key_for("ann", Scope.READ)
+    authenticator = Authenticator()
+    authenticator.use_keys([stored])
+    headers: dict[str, Any] = {"Cookie": cookies.format(name=COOKIE, key=key)}
+    async with guarded_wallet(authenticator) as wallet:
+        assert (await wallet.get("/session", headers=headers))["status"] == status
