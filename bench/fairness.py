@@ -21,7 +21,6 @@ from itertools import repeat
 from pathlib import Path
 from statistics import median
 from typing import Final
-from urllib.parse import urlsplit
 
 import aiohttp
 import uvloop
@@ -154,8 +153,7 @@ def _run_floods(settings: Settings) -> None:
 
 
 def _flood(flood: Flood, base_url: str, seconds: int) -> None:
-    port = urlsplit(base_url).port
-    assert port is not None
+    port = int(base_url.rpartition(":")[2])
     uvloop.run(send_flood(flood, port, seconds))
 
 

@@ -43,6 +43,7 @@ class Identity(Struct, frozen=True):
     """Id of its API key, or fingerprint of the key that signed its token."""
     expires_at: float = inf
     """Expiry of its key or token, in Unix seconds."""
+    is_token: bool = False
 
     @property
     def name(self) -> str | None:
@@ -62,9 +63,14 @@ UNRESTRICTED: Final = Identity(None, frozenset(Scope))
 
 
 def identify(
-    name: str, scopes: Collection[str], *, key_id: str = "", expires_at: float | None = None
+    name: str,
+    scopes: Collection[str],
+    *,
+    key_id: str = "",
+    expires_at: float | None = None,
+    is_token: bool = False,
 ) -> Identity:
     """Return the identity with this stable name, ignoring unknown scopes."""
     known = frozenset(scope for scope in Scope if scope in scopes)
     caller = Caller(name, may_debit_any=Scope.EVERY_ACCOUNT in known)
-    return Identity(caller, known, key_id, inf if expires_at is None else expires_at)
+    return Identity(caller, known, key_id, inf if expires_at is None else expires_at, is_token)

@@ -150,7 +150,8 @@ class Tokens:
         if not OWNER.fullmatch(name):
             raise jwt.InvalidTokenError("Its subject is too long, or has spaces or non-ASCII text")
         expires_at = int(claims["exp"]) + LEEWAY_S
-        return identify(name, self._scopes(claims), key_id=fingerprint, expires_at=expires_at)
+        scopes = self._scopes(claims)
+        return identify(name, scopes, key_id=fingerprint, expires_at=expires_at, is_token=True)
 
     def _scopes(self, claims: dict[str, Any]) -> list[str]:
         """Return the granted scopes that have the configured prefix, without that prefix."""

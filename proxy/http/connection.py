@@ -12,6 +12,7 @@ from aiohttp import EMPTY_PAYLOAD, StreamReader, hdrs, web
 from aiohttp.http_exceptions import LineTooLong
 
 from infra.runtime.logs import REQUEST_ID, TRACE_ID
+from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.http.app import App
 from proxy.http.backlog import Backlog
@@ -254,11 +255,13 @@ class Connection(PacedHandler):
         TRACE_ID.set(f"{self._trace.trace_id:032x}")
         return self._trace.timing
 
-    def admit(self, caller: str | None) -> Quota:
+    def admit(self, identity: Identity) -> Quota:
         """Charge a request to a caller and return its quota. Raise Problem if it is exceeded."""
         quota = self._quota
-        if quota is None or quota.name != caller:
-            quota = self.app.callers.quota_of(caller)
+        if quota is None or quota.name != identity.name:
+            if identity.is_token:
+                self.app.callers.check_room_for_token(self.app.connections_max)
+            quota = self.app.callers.quota_of(identity.name)
             if self.transport is not None:  # the client may have left while its key was checked
                 self._hand_over(quota)
         if quota.limits.requests_per_s:

@@ -44,7 +44,6 @@ class HttpServer(web.Server):
         self._app = app
         cursor_bytes = cursor_length(app.gateway.slots.partition_count)
         self._line_bytes_max = REQUEST_LINE_BYTES_MAX + cursor_bytes
-        self._open_connections = 0
         self._all_closed = asyncio.Event()
 
     def __call__(self) -> Connection:
@@ -84,7 +83,7 @@ class HttpServer(web.Server):
         self._app.is_shutting_down = True
         for client in list(self._app.websockets):
             client.go_away()
-        if self._open_connections:
+        if self._app.callers.open_connections:
             self._all_closed.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_DRAIN_REQUESTS_S):
@@ -100,8 +99,8 @@ class HttpServer(web.Server):
         At the limit, it evicts a connection that has sent no valid request, or else gets a 503.
         """
         super().connection_made(handler, transport)
-        self._open_connections += 1
-        is_full = self._open_connections > self._app.connections_max
+        self._app.callers.open_connections += 1
+        is_full = self._app.callers.open_connections > self._app.connections_max
         if is_full and not self._app.callers.evict_oldest():
             self._reject(transport)
         self._app.callers.unidentified[handler] = None
@@ -122,6 +121,6 @@ class HttpServer(web.Server):
         """Unregister a closed connection."""
         super().connection_lost(handler, exc)
         self._app.callers.unidentified.pop(handler, None)
-        self._open_connections -= 1
-        if not self._open_connections:
+        self._app.callers.open_connections -= 1
+        if not self._app.callers.open_connections:
             self._all_closed.set()

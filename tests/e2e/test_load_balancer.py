@@ -4,7 +4,6 @@ A real HAProxy runs deploy/entry.cfg in front of two servers whose checks the te
 """
 
 import asyncio
-import subprocess
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
@@ -16,7 +15,8 @@ import pytest
 from aiohttp import web
 
 from ewallet.host.ports import free_loopback_ports
-from tests.e2e.cluster import COMMAND_S_MAX, REPOSITORY, TAG, Cluster, missing_for_docker
+from tests.e2e.cluster import COMMAND_S_MAX
+from tests.e2e.load_balancer import load_balancer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
@@ -108,51 +108,17 @@ class Balanced:
         return bodies
 
 
-@pytest.fixture(scope="module")
-def image() -> str:
-    if lack := missing_for_docker():
-        pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
-    Cluster("ewallet-e2e-entry").build()
-    return f"ewallet-entry:{TAG}"
-
-
-def write_configuration(folder: Path, port: int, backends: list[Backend]) -> Path:
-    """Write deploy/entry.cfg with only its addresses replaced."""
-    (verdicts_port,) = free_loopback_ports(1)
-    text = (REPOSITORY / "deploy" / "entry.cfg").read_text()
-    for old, new in {
-        "bind :8080": f"bind 127.0.0.1:{port}",
-        " 8081\n": f" {verdicts_port}\n",
-        ":8081\n": f":{verdicts_port}\n",
-        " resolvers docker resolve-prefer ipv4 init-addr none": "",
-        **{f"{each.name}:8080": f"127.0.0.1:{each.port}" for each in backends},
-    }.items():
-        assert old in text
-        text = text.replace(old, new)
-    path = folder / "entry.cfg"
-    path.write_text(text)
-    path.chmod(0o644)  # another user reads it
-    return path
-
-
-def docker(*arguments: str) -> str:
-    return subprocess.check_output(["docker", *arguments], text=True, timeout=COMMAND_S_MAX).strip()
-
-
 @pytest.fixture(params=[("proxy-1", "proxy-2"), ("proxy-2", "proxy-1")], ids=lambda names: names[0])
-async def balanced(
-    image: str, tmp_path: Path, request: pytest.FixtureRequest
-) -> AsyncIterator[Balanced]:
+async def balanced(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Balanced]:
     """Run each test in both directions, because the configuration has each rule twice."""
     backends = [Backend(name) for name in request.param]
-    (port,) = free_loopback_ports(1)
-    mount = f"--volume={write_configuration(tmp_path, port, backends)}:/etc/haproxy/entry.cfg:ro"
     async with AsyncExitStack() as undo:
         for backend in backends:
             await backend.start()
             undo.push_async_callback(backend.stop)
-        container = docker("run", "--detach", "--network=host", mount, image)
-        undo.callback(docker, "rm", "--force", container)
+        port = undo.enter_context(
+            load_balancer(tmp_path, {each.name: each.port for each in backends})
+        )
         session = await undo.enter_async_context(aiohttp.ClientSession(f"http://127.0.0.1:{port}"))
         balanced = Balanced(session, *backends)
         async with asyncio.timeout(COMMAND_S_MAX):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -15,7 +16,7 @@ from proxy.access.callers import Callers
 from proxy.access.identity import Scope
 from proxy.access.quota import Limits
 from proxy.gateway.held import HeldRequests
-from tests.proxy.access.issuer import guarded_wallet, key_for
+from tests.proxy.access.issuer import Issuer, authenticator_for, guarded_wallet, key_for
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import HttpWallet
@@ -68,6 +69,25 @@ async def test_connections_without_a_valid_request_are_evicted_first(
         assert b"account_not_found" in await ask(known, ann)
         assert await newcomers[0][0].read() == b""
         for _, writer in [known, *newcomers]:
+            writer.close()
+
+
+async def test_customers_tokens_leave_connections_for_api_keys(tmp_path: Path) -> None:
+    issuer = Issuer(tmp_path)
+    authenticator = authenticator_for(issuer)
+    key, stored = key_for("platform", Scope.READ)
+    authenticator.use_keys([stored])
+    async with guarded_wallet(authenticator, connections_max=12) as wallet:
+        connections = []
+        for number in range(20):
+            connections.append(await connect(wallet))
+            response = await ask(connections[-1], issuer.token(sub=f"customer-{number}"))
+            assert (b"account_not_found" if number < 10 else b"too_many_connections") in response
+        for _ in range(2):
+            connections.append(await connect(wallet))
+            assert b"account_not_found" in await ask(connections[-1], key)
+        assert b"account_not_found" in await ask(connections[0], issuer.token(sub="customer-0"))
+        for _, writer in connections:
             writer.close()
 
 

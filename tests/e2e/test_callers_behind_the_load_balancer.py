@@ -1,0 +1,145 @@
+"""Behind a real HAProxy, no caller reaches into another's request or takes all connections."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import aiohttp
+import pytest
+
+from bench.loads.floods import handshake, head
+from tests.e2e.cluster import COMMAND_S_MAX, REPOSITORY
+from tests.e2e.load_balancer import load_balancer
+from tests.proxy.access.issuer import AUDIENCE, NAME, Issuer
+from tests.system.commands import ewallet
+from tests.system.embedded_stack import Stack
+
+pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+SHARING: Final = {"http-reuse never": "http-reuse always"}
+"""Removes the load balancer's defence, so that only the proxy's is tested."""
+USD: Final = {"currency": "USD"}
+
+
+@dataclass
+class Wallet:
+    stack: Stack
+    issuer: Issuer
+    platform: dict[str, str]
+    eve: dict[str, str]
+
+
+@pytest.fixture(scope="module")
+def wallet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Wallet]:
+    def key(name: str, *scopes: str) -> dict[str, str]:
+        options = [f"--scope={scope}" for scope in ("read", "open", "transfer", "operate", *scopes)]
+        created = ewallet("keys", "create", name, *options, "--data-dir", stack.data)
+        return {"Authorization": f"Bearer {created.strip()}"}
+
+    folder = tmp_path_factory.mktemp("wallet")
+    issuer = Issuer(folder)
+    stack = Stack(folder / "data", EWALLET_AUTH="1", EWALLET_JWT_KEYS=str(issuer.jwks))
+    try:
+        stack.configure(EWALLET_JWT_ISSUER=NAME, EWALLET_JWT_AUDIENCE=AUDIENCE).start()
+        yield Wallet(stack, issuer, key("platform", "issue", "every-account"), key("eve"))
+    finally:
+        stack.end()
+
+
+@asynccontextmanager
+async def balanced(
+    wallet: Wallet, folder: Path, changes: dict[str, str]
+) -> AsyncIterator[tuple[int, aiohttp.ClientSession]]:
+    """Yield the load balancer's port, and a client that connects anew for each request."""
+    proxy_port = int(wallet.stack.url.rpartition(":")[2])
+    with load_balancer(folder, dict.fromkeys(("proxy-1", "proxy-2"), proxy_port), changes) as port:
+        url = f"http://127.0.0.1:{port}"
+        connector = aiohttp.TCPConnector(force_close=True)
+        async with (
+            asyncio.timeout(COMMAND_S_MAX),
+            aiohttp.ClientSession(url, connector=connector, headers=wallet.platform) as client,
+        ):
+            while not await is_up(client):  # noqa: ASYNC110  # a container has to be polled
+                await asyncio.sleep(0.1)
+            yield port, client
+
+
+async def is_up(client: aiohttp.ClientSession) -> bool:
+    with suppress(aiohttp.ClientError):
+        async with client.get("/readyz") as response:
+            return response.ok
+    return False
+
+
+async def leave_trailers(port: int, authorization: str) -> None:
+    """Send a request with a trailer on each of five connections."""
+
+    async def send() -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer):
+            chunked = head("GET /healthz", {"Transfer-Encoding": "chunked"})
+            writer.write(
+                chunked + f"1\r\nx\r\n0\r\nAuthorization: {authorization}\r\n\r\n".encode()
+            )
+            await reader.readuntil(b"}")
+
+    await asyncio.gather(*(send() for _ in range(5)))
+
+
+@pytest.mark.parametrize("trailer", ["her-key", "garbage"])
+async def test_a_trailer_neither_takes_nor_blocks_the_platforms_payments(
+    wallet: Wallet, tmp_path: Path, trailer: str
+) -> None:
+    authorization = wallet.eve["Authorization"] if trailer == "her-key" else "x"
+    bank = f"bank-{trailer}"
+    async with balanced(wallet, tmp_path, SHARING) as (port, client):
+        await client.put(f"/wallet/accounts/{bank}", json=USD | {"overdraft_limit": "2000"})
+        for number in range(20):
+            account_id = f"{trailer}-{number}"
+            await leave_trailers(port, authorization)
+            async with client.put(f"/wallet/accounts/{account_id}", json=USD) as opened:
+                assert (await opened.json()).get("owner") == "platform"
+            await leave_trailers(port, authorization)
+            leg = {"from_account_id": bank, "to_account_id": account_id, "amount": "100"}
+            payment = USD | leg | {"transaction_id": account_id}
+            async with client.post("/wallet/transfer", json=payment) as paid:
+                assert paid.status == 201
+
+
+async def test_the_changelogs_query_finds_accounts_that_another_caller_has_owned(
+    wallet: Wallet,
+) -> None:
+    async with aiohttp.ClientSession(wallet.stack.url, raise_for_status=True) as client:
+        await client.put("/wallet/accounts/safe", json=USD, headers=wallet.platform)
+        await client.put("/wallet/accounts/taken", json=USD, headers=wallet.eve)
+        await client.put("/wallet/accounts/returned", json=USD, headers=wallet.eve)
+        change = {"owner": "platform"}
+        await client.patch("/wallet/accounts/returned", json=change, headers=wallet.platform)
+    changelog = (REPOSITORY / "CHANGELOG.md").read_text()
+    (query,) = re.findall(r"(?s)```sql\s+(SELECT account_id, owner .*?)```", changelog)
+    found = ewallet("sql", query, "--data-dir", wallet.stack.data)
+    assert sorted(re.findall(r"safe|taken|returned", found)) == ["returned", "taken"]
+
+
+async def test_customers_leave_room_for_api_keys_in_the_load_balancer(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    smaller = {"maxconn 8000": "maxconn 16", "fe_conn gt 7000": "fe_conn gt 12"}
+    async with balanced(wallet, tmp_path, smaller) as (port, client), AsyncExitStack() as held:
+        statuses = []
+        for number in range(40):  # no customer closes her connection, even if she is rejected
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            held.callback(writer.close)
+            token = wallet.issuer.token(sub=f"customer-{number}")
+            writer.write(handshake({"Authorization": f"Bearer {token}"}))
+            status = (await reader.readline()).split()[1]
+            if status == b"503":
+                assert b"connection: close" in await reader.read()
+            statuses.append(status)
+        assert statuses.count(b"101") == 12
+        async with client.put("/wallet/accounts/late", json=USD) as opened:
+            assert opened.status == 201
