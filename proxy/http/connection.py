@@ -321,6 +321,8 @@ class Connection(PacedHandler):
         """Send a response. Close the connection afterwards if it must not be reused."""
         if self.app.is_shutting_down or _taints_parser(request):
             resp.force_close()
+        if not request.content.is_eof():
+            self.discard_body()
         if isinstance(resp, WholeResponse):
             if self._metered is not None:
                 resp.add_lines(self._metered.rate_headers())

@@ -20,7 +20,7 @@ SLICE_BYTES: Final = 1_024
 _SLICE_LINES: Final = 64
 """HTTP costs mostly by the line, so a slice grows to this many lines, up to the sizes below."""
 _HEAD_SLICE_BYTES_MAX: Final = 4 * 1_024
-_CHUNKED_SLICE_BYTES_MAX: Final = 64 * 1_024
+_BODY_SLICE_BYTES_MAX: Final = 64 * 1_024
 
 
 class PacedHandler(web.RequestHandler):
@@ -36,7 +36,7 @@ class PacedHandler(web.RequestHandler):
         self._incoming_body: StreamReader | None = None
         """The latest body that did not arrive with its head."""
         self._incoming_length = 0
-        """That body's Content-Length; 0 if it is chunked."""
+        """That body's Content-Length; 0 if it is chunked, or no handler wants it."""
 
     @abstractmethod
     async def await_turn(self) -> None:
@@ -60,6 +60,10 @@ class PacedHandler(web.RequestHandler):
             if self.unparsed:
                 self._pause_transport_reading()
                 self._schedule_rest()
+
+    def discard_body(self) -> None:
+        """Make the rest of the incoming body take turns, because no endpoint limits its size."""
+        self._incoming_length = 0
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Discard what has not been parsed."""
@@ -109,8 +113,8 @@ class PacedHandler(web.RequestHandler):
         if is_websocket:
             return SLICE_BYTES
         body = self._incoming_body
-        is_in_chunks = body is not None and not self._incoming_length and not body.is_eof()
-        size_max = _CHUNKED_SLICE_BYTES_MAX if is_in_chunks else _HEAD_SLICE_BYTES_MAX
+        is_in_body = body is not None and not self._incoming_length and not body.is_eof()
+        size_max = _BODY_SLICE_BYTES_MAX if is_in_body else _HEAD_SLICE_BYTES_MAX
         window = self.unparsed[:size_max]
         *lines, rest = window.split(b"\r\n", _SLICE_LINES)
         if len(lines) < _SLICE_LINES:

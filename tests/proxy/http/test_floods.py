@@ -12,6 +12,7 @@ from aiohttp import web
 from bench.loads.floods import CHUNK, FIRST_FRAGMENT, FRAGMENT, PING, PONG, handshake, head
 from proxy.access.authentication import COOKIE, Authenticator
 from proxy.access.identity import Scope
+from proxy.http.connection import Connection
 from proxy.http.server import HttpServer
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import HttpWallet
@@ -90,6 +91,18 @@ async def test_an_honest_upload_needs_few_iterations(wallet: HttpWallet, upload:
     for _ in range(25):
         await asyncio.sleep(0)
     assert socket.response.result().startswith(b"HTTP/1.1 400")  # it has only white space
+    connection.connection_lost(None)
+
+
+async def test_the_body_of_a_rejected_request_takes_turns(wallet: HttpWallet) -> None:
+    socket = ClientSocket()
+    connection = HttpServer(wallet.app)()
+    assert isinstance(connection, Connection)
+    connection.connection_made(socket)
+    connection.data_received(head("POST /missing", {"Content-Length": str(2**40)}))
+    await socket.response
+    connection.data_received(bytes(250_000))
+    assert len(connection.unparsed) > 150_000
     connection.connection_lost(None)
 
 
