@@ -130,10 +130,10 @@ class Inventory:
 
     def _store(self, timeline: str, entries: Mapping[str, _Entry], secret: str) -> None:
         prefix = f"{_prefix(timeline)}/{self._shard}".removesuffix("/")
-        newest = f"{self._number + 1:0{_DIGITS}}"
+        # A new number each time would leave delete markers, which can hide the newest one.
+        newest = f"{max(self._number, 1):0{_DIGITS}}"
         name = f"{prefix}/{newest}"
-        with suppress(FileExistsError):  # another service was faster
-            self._location.create(name, seal(secret, name, msgspec.msgpack.encode(entries)))
+        self._location.replace(name, seal(secret, name, msgspec.msgpack.encode(entries)))
         for each in self._location.names(prefix):
             if "/" not in each and each < newest:
                 with suppress(OSError):  # the pruning of cuts reports a missing permission

@@ -31,7 +31,7 @@ from msgspec import Meta, Struct
 from contracts.chain import Tip
 from contracts.versions import RELEASE, Version
 from infra.backup.lineage import Parent, lineage
-from infra.backup.locations import RECENT, Location
+from infra.backup.locations import RECENT, Location, existing
 from infra.backup.timeline import BrokenSealError, seal, unseal
 from infra.broker.port import ArchiveUnavailableError
 from infra.storage.checked_file import (
@@ -62,7 +62,8 @@ the shortest period, which bounds its replay.
 _CANDIDATES_MAX: Final = 40
 """Manifests that are read per journal. There are more only if the backup service may not delete."""
 
-_NAME: Final = re.compile("files/[0-9a-f]{64}|manifests/[0-9]{16}-[0-9a-f]{16}")
+_NAME: Final = re.compile(".*/(files/[0-9a-f]{64}|manifests/[0-9]{16}-[0-9a-f]{16})")
+_SEQUENCE_DIGITS: Final = 16
 _MANIFEST_BYTES_MAX: Final = 1_024 * 1_024
 _CHUNK_BYTES: Final = 8 * 1_024 * 1_024
 
@@ -187,13 +188,10 @@ class SnapshotStore:
         self, journal: str, role: Role, limit: float, *, is_inherited: bool
     ) -> list[Manifest]:
         """Return one journal's usable manifests up to the stream sequence `limit`, oldest first."""
-        stored = self._stored(_prefix(journal, role))
-        names = [name for name in _manifest_names(stored) if _stream_sequence(name) <= limit]
-        return [
-            manifest
-            for manifest in self._authentic(names[-_CANDIDATES_MAX:], is_inherited=is_inherited)
-            if manifest.release <= RELEASE and _is_complete(manifest, stored)
-        ]
+        listed = self._manifest_names(_prefix(journal, role))
+        names = [name for name in listed if _stream_sequence(name) <= limit]
+        authentic = self._authentic(names[-_CANDIDATES_MAX:], is_inherited=is_inherited)
+        return self._complete([each for each in authentic if each.release <= RELEASE])
 
     def fetch(self, manifests: Iterable[Manifest], folder: Path) -> Manifest | None:
         """Download the first of some `manifests` whose files are intact, and return it."""
@@ -339,7 +337,7 @@ class SnapshotStore:
     def _upload(self, manifest: Manifest, open_file: Callable[[StoredFile], BinaryIO]) -> None:
         if not manifest.base_id:
             self._store_manifest(manifest)
-        stored = self._stored(manifest.prefix)
+        stored = existing(self.location, _file_names([manifest]))
         for file in manifest.files:
             if manifest.name_of(file) not in stored:
                 with open_file(file) as source, suppress(FileExistsError):
@@ -363,9 +361,12 @@ class SnapshotStore:
 
     def prune(self, journal: str, role: Role) -> None:
         """Thin out a journal's snapshots, and delete whatever the remaining ones don't need."""
-        stored = self._stored(_prefix(journal, role))
-        manifests = list(self._authentic(_manifest_names(stored)))
-        complete = [each for each in manifests if _is_complete(each, stored)]
+        prefix = _prefix(journal, role)
+        # Files are listed first, so that those of an upload in progress have a listed manifest.
+        files = _snapshot_objects(f"{prefix}/files", self.location.names(f"{prefix}/files"))
+        manifest_names = self._manifest_names(prefix)
+        manifests = list(self._authentic(manifest_names))
+        complete = self._complete(manifests)
         if not complete:
             return
         # A manifest at or beyond the newest complete one may be an upload in progress.
@@ -374,8 +375,8 @@ class SnapshotStore:
             *_retained(complete),
             *(each for each in manifests if each.stream_sequence >= newest),
         ]
-        needed = {each.name for each in kept}
-        needed |= {each.name_of(file) for each in kept for file in each.files}
+        needed = {each.name for each in kept} | _file_names(kept)
+        stored = {*manifest_names, *files, *_file_names(manifests)}  # markers may hide some files
         for name in sorted(stored - needed, reverse=True):  # manifests before their files
             self.location.delete(name)
 
@@ -388,8 +389,15 @@ class SnapshotStore:
             _log.warning("The ancestors of %s are not known: %s", journal, error)
             return ()
 
-    def _stored(self, prefix: str) -> set[str]:
-        return {f"{prefix}/{name}" for name in self.location.names(prefix) if _NAME.fullmatch(name)}
+    def _manifest_names(self, prefix: str) -> list[str]:
+        """Return the names of a journal's manifests, oldest first."""
+        folder = f"{prefix}/manifests"
+        return _snapshot_objects(folder, self.location.numbered(folder, _SEQUENCE_DIGITS))
+
+    def _complete(self, manifests: Sequence[Manifest]) -> list[Manifest]:
+        """Return those of a journal's manifests whose files are all stored."""
+        stored = existing(self.location, _file_names(manifests))
+        return [each for each in manifests if _file_names([each]) <= stored]
 
     def _authentic(self, names: Sequence[str], *, is_inherited: bool = False) -> Iterator[Manifest]:
         for name in names:
@@ -440,9 +448,10 @@ def _prefix(journal: str, role: Role) -> str:
     return f"{RECENT}/snapshots/{journal}/{role}"
 
 
-def _manifest_names(stored: set[str]) -> list[str]:
-    """Return the manifests among these objects, oldest first."""
-    return sorted(name for name in stored if name.split("/")[-2] == "manifests")
+def _snapshot_objects(folder: str, listed: Iterable[str]) -> list[str]:
+    """Return the full names in a folder's listing, without those of stray objects."""
+    names = (f"{folder}/{each}" for each in listed)
+    return [name for name in names if _NAME.fullmatch(name)]
 
 
 def _stream_sequence(manifest_name: str) -> int:
@@ -452,8 +461,8 @@ def _stream_sequence(manifest_name: str) -> int:
     return int(digits)
 
 
-def _is_complete(manifest: Manifest, stored: set[str]) -> bool:
-    return stored.issuperset(map(manifest.name_of, manifest.files))
+def _file_names(manifests: Iterable[Manifest]) -> set[str]:
+    return {each.name_of(file) for each in manifests for file in each.files}
 
 
 def _retained(manifests: Sequence[Manifest]) -> Iterator[Manifest]:

@@ -1,6 +1,7 @@
 """The layout of a backup, and the seal that authenticates its objects.
 
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
+    <location>/recent/1766520000123456789/bookmark  where listings of cuts begin
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
     <location>/recent/1766520000123456789/tails/…   those cuts' messages, if copiers store them
     <location>/recent/1766520000123456789/claim     see `infra.backup.succession`
@@ -16,13 +17,31 @@ a new one. Only objects below `recent/` are ever deleted, and only by their time
 
 import hmac
 from hashlib import sha256
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta, Struct
 
 from infra.backup.locations import RECENT, Location
 
 _DIGEST_BYTES: Final = 32
 _DIGITS: Final = 12
 CUT_NUMBER_MAX: Final = 10**_DIGITS - 1
+NEWEST_CUTS_MIN: Final = 3
+"""So many of the newest cuts are always listed, because some may be stray or damaged objects."""
+_BOOKMARK_BYTES_MAX: Final = 1_024
+
+_CutNumber = Annotated[int, Meta(ge=0, le=CUT_NUMBER_MAX)]
+
+
+class Bookmark(Struct, frozen=True):
+    """Lets listings skip the delete markers of pruned cuts, which a bucket is slow to pass.
+
+    It is only a hint, and is not authenticated: every listing goes on to the newest cut.
+    """
+
+    oldest_kept: _CutNumber = 0
+    newest_full: _CutNumber = 0
 
 
 class BrokenSealError(Exception):
@@ -54,11 +73,39 @@ def cut_name(timeline: str, number: int) -> str:
     return f"{recent(timeline)}/cuts/{number:0{_DIGITS}}"
 
 
-def cut_numbers(location: Location, timeline: str, after: int = 0) -> list[int]:
-    """Return the numbers of the stored cuts, in ascending order. Raise OSError."""
-    folder, _, last_skipped = cut_name(timeline, after).rpartition("/")
-    names = location.names(folder, after=last_skipped)
-    return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
+def cut_numbers(location: Location, timeline: str, after: int | None = None) -> list[int]:
+    """Return the numbers of the stored cuts beyond `after`, in ascending order. Raise OSError.
+
+    Without `after`, the cuts before the bookmark may be left out.
+    """
+    if after is not None:
+        names = location.numbered(f"{recent(timeline)}/cuts", _DIGITS, after)
+        return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
+    skipped = read_bookmark(location, timeline).newest_full - NEWEST_CUTS_MIN
+    if skipped > 0:
+        numbers = cut_numbers(location, timeline, after=skipped)
+        if len(numbers) >= NEWEST_CUTS_MIN:
+            return numbers
+    return cut_numbers(location, timeline, after=0)
+
+
+def read_bookmark(location: Location, timeline: str) -> Bookmark:
+    """Return a timeline's bookmark. One that can't be read skips nothing."""
+    try:
+        with location.open(_bookmark_name(timeline)) as source:
+            return msgspec.json.decode(source.read(_BOOKMARK_BYTES_MAX), type=Bookmark)
+    except (OSError, msgspec.DecodeError):  # it may have been replaced during the read
+        return Bookmark()
+
+
+def store_bookmark(location: Location, timeline: str, bookmark: Bookmark) -> None:
+    """Replace a timeline's bookmark. Raise OSError."""
+    location.replace(_bookmark_name(timeline), msgspec.json.encode(bookmark))
+
+
+def _bookmark_name(timeline: str) -> str:
+    """It sorts before the cuts, so a listing of timelines finds an object before their markers."""
+    return f"{recent(timeline)}/bookmark"
 
 
 def tail_name(timeline: str, number: int, tail_id: str = "") -> str:
@@ -68,8 +115,8 @@ def tail_name(timeline: str, number: int, tail_id: str = "") -> str:
 
 def tail_names(location: Location, timeline: str, first: int = 0) -> list[str]:
     """Return each stored `tail_name` of cut `first` and later ones. Raise OSError."""
-    folder, _, last_skipped = tail_name(timeline, first).rpartition("/")
-    return [f"{folder}/{each}" for each in location.names(folder, after=last_skipped)]
+    folder = f"{recent(timeline)}/tails"
+    return [f"{folder}/{each}" for each in location.numbered(folder, _DIGITS, first)]
 
 
 def seal(secret: str, name: str, content: bytes) -> bytes:

@@ -7,20 +7,16 @@ lacks, or another copy of the data folder has counted it (`infra.backup.cut_coun
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from infra.backup.archive import in_archive_thread
 from infra.backup.cut_counter import CutCounter
 from infra.backup.locations import Location
-from infra.backup.succession import CutEnds, read_cut_ends
-from infra.backup.timeline import cut_numbers
+from infra.backup.succession import CutEnds, newest_cut_numbers, read_cut_ends
+from infra.backup.timeline import NEWEST_CUTS_MIN
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import Broker, FatalBrokerError
 from infra.recovery.backup_check import wallet_timeline
 from infra.recovery.journal_check import JournalMismatchError, check_mark, checked_mark
-
-_CUTS_TRIED: Final = 3
-"""The newest objects may be stray, damaged or too large."""
 
 
 async def why_left_behind(
@@ -40,8 +36,8 @@ async def why_left_behind(
     """
     timeline = await wallet_timeline(broker)
     if numbers is None:
-        numbers = await in_archive_thread(cut_numbers, location, timeline)
-    for number in reversed(numbers[-_CUTS_TRIED:]):
+        numbers = await in_archive_thread(newest_cut_numbers, location, timeline, secret)
+    for number in reversed(numbers[-NEWEST_CUTS_MIN:]):
         with suppress(FileNotFoundError):
             cut = await in_archive_thread(
                 read_cut_ends, location, timeline, number, secret, cut_bytes_max

@@ -100,11 +100,11 @@ class S3Path:
         return not self.key or self.key.endswith("/")
 
     def names(self, after: str = "") -> list[str]:
-        """Return the keys below this prefix that sort after `after`, both relative to it.
+        """Return the sorted keys below this prefix that follow `after`, both relative to it.
 
         It takes a request per 1,000 keys.
         """
-        return [*self.listing(after)]
+        return sorted(self.listing(after))
 
     def listing(self, after: str = "") -> "dict[str, ObjectMeta]":
         """Like `names`, with what the store says of each object."""
@@ -181,7 +181,9 @@ class S3Path:
         with _request(self) as store:
             after_key = prefix + after if after else None
             pages = store.list(prefix, offset=after_key)
-            return {meta["path"].removeprefix(prefix): meta for page in pages for meta in page}
+            listed = {meta["path"].removeprefix(prefix): meta for page in pages for meta in page}
+        # With versioning, SeaweedFS includes the key after which it should start.
+        return {name: meta for name, meta in listed.items() if name > after}
 
     def _get(self, options: "GetOptions | None" = None) -> "GetResult":
         """Begin a download. Every object has an ETag, unlike a load balancer's own page."""
@@ -304,6 +306,7 @@ def client(bucket: str) -> "S3Store":
     timeout = os.environ.get("AWS_TIMEOUT", _TIMEOUT)
     return S3Store(
         bucket,
+        disable_bulk_delete=True,  # SeaweedFS denies it to a key that may delete only some objects
         client_options={"allow_http": endpoint.startswith("http://"), "timeout": timeout},
         retry_config={"max_retries": _RETRIES, "retry_timeout": _RETRY_WINDOW},
     )

@@ -22,7 +22,7 @@ from infra.storage.s3 import S3Path
 from tests.e2e.clients.audit import check, get, statement
 from tests.e2e.clients.load import PAUSE_S, PacedBank, connected, loaded
 from tests.e2e.cluster import FILES, NATS, SERVICES, Cluster
-from tests.s3.seaweed import new_prefix
+from tests.s3.seaweed import delete, new_prefix
 from tests.support.polling import until
 from tests.system.bank import STALL_S_MAX
 from tests.system.market import send_until_decided
@@ -200,7 +200,7 @@ async def test_a_cluster_that_has_lost_its_backup_starts_afresh_under_load_and_i
     if address := cluster.variables.get("EWALLET_BACKUP"):
         bucket = S3Path.parse(address)
         for name in bucket.names():
-            (bucket / name).delete()
+            delete(bucket / name)
     else:
         cluster.run_in("backup", "sh", "-c", "mkdir /backup/x && mv /backup/[Er]* /backup/x")
     async with connected() as clients, loaded(books, clients, "the backup starts afresh") as load:

@@ -30,7 +30,7 @@ def relay(s3: Seaweed, fault: Callable[[str], Reply | None]) -> Iterator[str]:
         def respond(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             kind = "list" if "list-type" in self.path else self.command.lower()
-            reply = fault("delete" if "?delete" in self.path else kind) or self.forward(body)
+            reply = fault(kind) or self.forward(body)
             self.send_response(reply.status)
             for name, value in reply.headers:
                 self.send_header(name, value)

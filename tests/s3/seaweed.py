@@ -1,4 +1,4 @@
-"""A real S3-compatible server on this machine: SeaweedFS, with authentication."""
+"""A real S3-compatible server on this machine: SeaweedFS, set up as the backup guide says."""
 
 import json
 import os
@@ -8,10 +8,9 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
-from urllib.error import HTTPError
-from urllib.request import urlopen
 
 import pytest
 from obstore.store import S3Store
@@ -24,8 +23,25 @@ WAIT_S_MAX: Final = 120.0
 """Hang guard."""
 
 BUCKETS: Final = ("one", "two")
-_ACTIONS: Final = {"writer": ["Read", "List", "Write"], "reader": ["Read", "List"]}
-"""Access key → its permissions."""
+_READING: Final = {"s3:ListBucket": "*", "s3:GetObject": "*"}
+_UPLOADING: Final = {"s3:*MultipartUpload": "*", "s3:UploadPart": "*"}
+"""In Amazon's S3, s3:PutObject includes these."""
+_POLICIES: Final = {
+    "reader": _READING,
+    "writer": _READING | _UPLOADING | {"s3:PutObject": "*", "s3:DeleteObject": "*/recent/*"},
+    "admin": {"s3:*": "*"},
+}
+"""Access key → action → the objects on which it is allowed."""
+_VERSIONING: Final = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+_LIFECYCLE: Final = """<LifecycleConfiguration><Rule>
+    <ID>recent</ID><Status>Enabled</Status><Filter><Prefix>tests/</Prefix></Filter>
+    <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>
+    <Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>
+    <AbortIncompleteMultipartUpload>
+        <DaysAfterInitiation>1</DaysAfterInitiation>
+    </AbortIncompleteMultipartUpload>
+</Rule></LifecycleConfiguration>"""
+"""Its prefix is wider than the guide's, because each test has a `recent/` of its own."""
 _SERVICES: Final = ("master", "volume", "filer", "s3")
 
 
@@ -49,11 +65,7 @@ class Seaweed:
 
         Another `secret` revokes the keys of all clients. Then this doesn't wait.
         """
-        identities = [
-            {"name": key, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": may}
-            for key, may in _ACTIONS.items()
-        ]
-        (self._folder / "s3.json").write_text(json.dumps({"identities": identities}))
+        (self._folder / "s3.json").write_text(json.dumps(_access_control(secret)))
         options = self._ports | {
             "dir": ".",
             "ip": "127.0.0.1",
@@ -66,11 +78,13 @@ class Seaweed:
             "s3": "true",
             "s3.ip.bind": self._host,
             "s3.config": "s3.json",
+            "s3.iam": "false",  # its IAM API would ignore the policies in that file
             "s3.localSocket": "s3.sock",
             "s3.port.iceberg": 0,
         }
         command = ["weed", "server", *(f"-{name}={value}" for name, value in options.items())]
-        environment = os.environ | {"AWS_SECRET_ACCESS_KEY": secret}  # it accepts that key too
+        # The server would give the key in its own AWS_* variables every permission.
+        environment = {name: value for name, value in os.environ.items() if "AWS_" not in name}
         with (self._folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 command, cwd=self._folder, env=environment, stdout=log, stderr=log
@@ -96,16 +110,42 @@ class Seaweed:
 
     def _is_ready(self) -> bool:
         assert self._process.poll() is None, (self._folder / "log").read_text()
-        with suppress(OSError):
+        with suppress(OSError, subprocess.CalledProcessError):
             for bucket in BUCKETS:
-                filer = f"http://127.0.0.1:{self._ports['filer.port']}"
-                try:
-                    urlopen(f"{filer}/buckets/{bucket}/", b"", WAIT_S_MAX).close()  # noqa: S310
-                except HTTPError as response:  # the bucket exists after a restart
-                    response.close()
+                with suppress(subprocess.CalledProcessError):  # the bucket exists after a restart
+                    self._put(bucket, "")
+                self._put(f"{bucket}?versioning=", _VERSIONING)
+                self._put(f"{bucket}?lifecycle=", _LIFECYCLE)
                 new_prefix(bucket).write_bytes(b"ready", replace=True)
             return True
         return False
+
+    def _put(self, resource: str, body: str) -> None:
+        """Send a request that obstore doesn't offer, as the administrator."""
+        command = [
+            *("curl", "--fail", "--noproxy", "*", "--request", "PUT", "--data-binary", body),
+            *("--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"admin:{SECRET}"),
+            *("--header", "Content-Type: application/xml"),
+            *("--header", f"x-amz-content-sha256: {sha256(body.encode()).hexdigest()}"),
+            f"{self.variables['AWS_ENDPOINT_URL']}/{resource}",
+        ]
+        subprocess.run(command, capture_output=True, check=True, timeout=WAIT_S_MAX)
+
+
+def _access_control(secret: str) -> dict[str, object]:
+    """Return the server's configuration of keys and their IAM policies."""
+    identities = []
+    policies = []
+    for key, allowed in _POLICIES.items():
+        credentials = [{"accessKey": key, "secretKey": secret}]
+        identities.append({"name": key, "credentials": credentials, "policyNames": [key]})
+        statements = [
+            {"Effect": "Allow", "Action": action, "Resource": f"arn:aws:s3:::{objects}"}
+            for action, objects in allowed.items()
+        ]
+        document = {"Version": "2012-10-17", "Statement": statements}
+        policies.append({"name": key, "content": json.dumps(document)})
+    return {"identities": identities, "policies": policies}
 
 
 @contextmanager
@@ -131,8 +171,9 @@ def new_prefix(bucket: str = BUCKETS[0]) -> S3Path:
 
 
 def delete(path: S3Path) -> None:
-    """Delete an object, which the wallet itself never does."""
-    S3Store(path.bucket, client_options={"allow_http": True}).delete(path.key)
+    """Delete an object, even one that the wallet may not delete."""
+    store = S3Store(path.bucket, access_key_id="admin", client_options={"allow_http": True})
+    store.delete(path.key)
 
 
 def wait_until(is_done: Callable[[], object], last_seen: Callable[[], str]) -> None:

@@ -1,0 +1,41 @@
+"""Deletes a timeline's superseded cuts and their tails, and moves its bookmark past them."""
+
+from contracts.versions import HAS_BOOKMARKS
+from ewallet.history.stored_cuts import Cut
+from infra.backup.archive import in_archive_thread
+from infra.backup.locations import Location
+from infra.backup.timeline import (
+    Bookmark,
+    cut_name,
+    cut_numbers,
+    read_bookmark,
+    store_bookmark,
+    tail_name,
+    tail_names,
+)
+
+
+async def prune_cuts(
+    location: Location, newest: Cut, oldest_kept: int, *, has_tails: bool, bookmark_step: int
+) -> None:
+    """Delete the cuts before number `oldest_kept`, which is at least 2. Raise OSError.
+
+    The bookmark moves only by `bookmark_step` cuts or more, because a bucket keeps its versions.
+    """
+    timeline = newest.timeline
+    # Without the permission, fail before a listing that would grow for ever.
+    await in_archive_thread(location.delete, cut_name(timeline, oldest_kept - 1))
+    bookmark = await in_archive_thread(read_bookmark, location, timeline)
+    is_plausible = 0 < bookmark.oldest_kept <= oldest_kept
+    pruned = bookmark.oldest_kept - 1 if is_plausible else 0
+    for number in await in_archive_thread(cut_numbers, location, timeline, pruned):
+        if number < oldest_kept:
+            await in_archive_thread(location.delete, cut_name(timeline, number))
+    if has_tails:
+        for name in await in_archive_thread(tail_names, location, timeline, pruned):
+            if name < tail_name(timeline, oldest_kept):
+                await in_archive_thread(location.delete, name)
+    is_due = abs(newest.full_number - bookmark.newest_full) >= bookmark_step
+    if is_due and newest.cluster_version >= HAS_BOOKMARKS:
+        moved = Bookmark(oldest_kept, newest.full_number)
+        await in_archive_thread(store_bookmark, location, timeline, moved)

@@ -1,0 +1,104 @@
+"""Listings of cuts skip what was pruned, and a writer notices if a restore's would fail."""
+
+import asyncio
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from contracts.slot_map import SlotMap
+from contracts.subjects import SLOT_MAP_SUBJECT
+from contracts.versions import OLDEST_COMPATIBLE
+from ewallet.backup.service.cut_writer import CutWriter
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
+from infra.broker.slot_map import encode_slot_map
+from infra.recovery.divergence import why_left_behind
+from tests.ewallet.backup.backup_world import PARTITIONS
+from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up
+from tests.proxy.world import Services, running
+from writer.service.backup_watch import BackupWatch
+
+pytestmark = [pytest.mark.slow, pytest.mark.virtual_time]
+
+
+@dataclass(frozen=True)
+class MarkedFolder(Folder):
+    """Notes where listings begin. Those from the start may fail, as they do among many markers."""
+
+    starts: list[int] = field(default_factory=list)
+    faults: set[str] = field(default_factory=set)
+
+    def numbered(self, folder: str, digits: int, after: int = 0) -> list[str]:
+        self.starts.append(after)
+        if after == 0 and "timeout" in self.faults:
+            raise TimeoutError("it does not respond in time")
+        names = super().numbered(folder, digits, after)
+        return names[:1] if after == 0 and "early end" in self.faults else names
+
+
+@pytest.fixture
+async def wallet(tmp_path: Path) -> GrowingWallet:
+    world = Services(tmp_path / "services")
+    world.server.generation = 1  # the timeline
+    wallet = await GrowingWallet.on(world.connect())
+    await wallet.grow()
+    return wallet
+
+
+@pytest.fixture
+def location(tmp_path: Path) -> MarkedFolder:
+    (tmp_path / "backup").mkdir()
+    return MarkedFolder(tmp_path / "backup")
+
+
+async def store_cuts(wallet: GrowingWallet, location: Folder, count: int) -> None:
+    limits = SMALL._replace(idle_ms=0, bookmark_step=5)
+    async with CutWriter(wallet.broker, location, SECRET, limits=limits) as service:
+        for _ in range(count):
+            await service.advance()
+            await service.prune()
+
+
+async def test_no_listing_passes_the_cuts_that_were_pruned_long_ago(
+    wallet: GrowingWallet, location: MarkedFolder
+) -> None:
+    await store_cuts(wallet, location, 40)
+    location.starts.clear()
+    assert await backed_up(location) == wallet.count
+    assert not await why_left_behind(wallet.broker, location, SECRET, None)
+    await store_cuts(wallet, location, 4)
+    assert min(location.starts) >= 30
+
+
+async def test_there_is_no_bookmark_while_a_rollback_could_leave_it_ahead_of_the_cuts(
+    wallet: GrowingWallet, location: MarkedFolder
+) -> None:
+    slots = encode_slot_map(SlotMap(PARTITIONS), OLDEST_COMPATIBLE)
+    await wallet.broker.put(SLOT_MAP_SUBJECT, slots)
+    await store_cuts(wallet, location, 10)
+    assert not any(name.endswith("bookmark") for name in location.names("recent"))
+
+
+@pytest.mark.parametrize("fault", ["timeout", "early end"])
+async def test_a_writer_reports_that_a_restore_would_miss_the_newest_cut(
+    wallet: GrowingWallet, location: MarkedFolder, tmp_path: Path, fault: str
+) -> None:
+    faults = dict[str, str]()
+    watch = BackupWatch(wallet.broker, Archive(location), SECRET, tmp_path)
+    async with (
+        CutWriter(wallet.broker, location, SECRET, limits=SMALL._replace(idle_ms=0)) as service,
+        running(watch.run(PARTITIONS, faults)),
+    ):
+
+        async def faults_after(minutes: int) -> str:
+            for _ in range(2 * minutes):
+                await service.advance()
+                await asyncio.sleep(30)
+            return " ".join(faults.values())
+
+        assert await faults_after(3) == ""
+        location.faults.add(fault)
+        assert "A restore would not find the newest cut" in await faults_after(5)
+        location.faults.clear()
+        assert await faults_after(1) == ""
