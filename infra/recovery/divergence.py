@@ -4,19 +4,61 @@ The only evidence is an authentic cut of the wallet's timeline. Either it has ev
 lacks, or another copy of the data folder has counted it (`infra.backup.cut_counter`).
 """
 
+import asyncio
+import logging
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from infra.backup.archive import in_archive_thread
 from infra.backup.cut_counter import CutCounter
-from infra.backup.locations import Location
+from infra.backup.locations import Location, check_mounted
 from infra.backup.succession import CutEnds, newest_cut_numbers, read_cut_ends
 from infra.backup.timeline import NEWEST_CUTS_MIN
 from infra.broker.high_water_mark import HighWaterMark
-from infra.broker.port import Broker, FatalBrokerError
+from infra.broker.port import Broker, BrokerError, FatalBrokerError
 from infra.recovery.backup_check import wallet_timeline
 from infra.recovery.journal_check import JournalMismatchError, check_mark, checked_mark
+from infra.recovery.refusal import Refusal
+
+_log = logging.getLogger(__name__)
+
+_START_S_MAX: Final = 10.0
+"""How long a slow or unreachable location may delay a start."""
+_OWED_S_MAX: Final = 120.0
+"""How long each later attempt may take. It may have to download a full cut."""
+_RETRY_S: Final = 1.0
+
+
+class DivergenceCheck:
+    """The check with which a data folder starts. If it gets no result in time, it is still owed."""
+
+    def __init__(self, location: Location, secret: str, data_dir: Path) -> None:
+        self.owed = asyncio.Event()
+        self._location = location
+        self._secret = secret
+        self._data_dir = data_dir
+
+    async def attempt(self, broker: Broker) -> None:
+        """Raise FatalError if the wallet must not run, or BrokerError. Otherwise update `owed`."""
+        refusal = Refusal(self._data_dir, "divergence", await wallet_timeline(broker))
+        timeout_s = _OWED_S_MAX if self.owed.is_set() else _START_S_MAX
+        if await refusal.decide(self._location, self._result(broker), timeout_s):
+            self.owed.clear()
+        else:
+            self.owed.set()
+
+    async def _result(self, broker: Broker) -> str:
+        logged = ""
+        while True:
+            try:
+                return await why_left_behind(broker, self._location, self._secret, self._data_dir)
+            except (BrokerError, OSError) as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    _log.warning("The data folder can't be compared with its backup yet: %s", error)
+            await asyncio.sleep(_RETRY_S)
 
 
 async def why_left_behind(
@@ -36,6 +78,7 @@ async def why_left_behind(
     """
     timeline = await wallet_timeline(broker)
     if numbers is None:
+        await in_archive_thread(check_mounted, location)
         numbers = await in_archive_thread(newest_cut_numbers, location, timeline, secret)
     for number in reversed(numbers[-NEWEST_CUTS_MIN:]):
         with suppress(FileNotFoundError):

@@ -2,13 +2,12 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from infra.backup.archive import in_archive_thread
-from infra.backup.locations import Folder, Location
+from infra.backup.locations import Location
 from infra.broker.port import BrokerError
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import make_folder, sync_folder
@@ -22,15 +21,14 @@ class Refusal:
     def __init__(self, data_dir: Path, check_name: str, timeline: str) -> None:
         self._path = data_dir / f"refusal-{check_name}-{timeline}"
 
-    async def decide(
-        self, location: Location, why_refused: Callable[[], Awaitable[str]], timeout_s: float
-    ) -> None:
-        """Raise FatalError if the check gives a reason. If it fails, its last result stands."""
+    async def decide(self, location: Location, check: Awaitable[str], timeout_s: float) -> bool:
+        """Raise FatalError if the check gives a reason, and return True if it gives none.
+
+        If the check fails, its last result stands: raise FatalError again, or return False.
+        """
         try:
             async with asyncio.timeout(timeout_s):
-                if isinstance(location, Folder):  # an unmounted one would be listed as empty
-                    await in_archive_thread(location.path.stat)
-                reason = await why_refused()
+                reason = await check
         except (BrokerError, OSError) as error:
             if self._path.exists():
                 raise FatalError(
@@ -38,13 +36,14 @@ class Refusal:
                     f" again: {str(error) or 'it timed out'}. Make it readable, and start again."
                     f" {self._path.read_text(errors='replace')}"
                 ) from error
-            _log.warning("Starting without a look at the backup: %r", error)
-            return
+            _log.warning("Running without a look at the backup: %r", error)
+            return False
         if reason:
             self.refuse(reason)
         with suppress(OSError):
             self._path.unlink()
             sync_folder(self._path.parent)
+        return True
 
     def refuse(self, reason: str) -> NoReturn:
         """Record a reason, and raise it as FatalError."""

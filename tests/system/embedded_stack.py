@@ -93,7 +93,7 @@ class Stack:
         """Start the wallet, check that it exits with 78, and return its output."""
         before = len(self.errors()) if self._stderr.exists() else 0
         self._process = self._spawn(*options)
-        assert self._wait() == os.EX_CONFIG
+        assert self.exit_code() == os.EX_CONFIG
         return self.errors()[before:]
 
     def send_signal(self, number: signal.Signals) -> None:
@@ -104,7 +104,7 @@ class Stack:
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
         """Stop the wallet, and check that it exits cleanly."""
         self.send_signal(number)
-        code = self._wait()
+        code = self.exit_code()
         assert number == signal.SIGKILL or code == 0, self.errors()
 
     def end(self) -> None:
@@ -119,7 +119,7 @@ class Stack:
                 with suppress(subprocess.TimeoutExpired):
                     self._process.wait(STOP_S_MAX)
             self._process.kill()
-            self._wait()
+            self.exit_code()
         for log in filter(Path.is_file, [self._stderr, *self.data.glob("logs/*")]):
             before, found, after = log.read_text(errors="replace").partition("AssertionError")
             assert not found, f"{log}:\n{before[-3_000:]}{found}{after[:500]}"
@@ -178,7 +178,8 @@ class Stack:
                 events += decode_event_frame(data).events
         return events
 
-    def _wait(self) -> int:
+    def exit_code(self) -> int:
+        """Wait until the wallet has exited."""
         process, self._process = self._process, None
         assert process is not None
         with process:

@@ -1,6 +1,7 @@
 """A data folder that its backup has left behind doesn't start, and a healthy one always does."""
 
 import asyncio
+import os
 import random
 import shutil
 import signal
@@ -111,6 +112,24 @@ def test_an_earlier_snapshot_of_the_disk_does_not_let_ann_spend_her_money_again(
 
 
 @pytest.mark.nightly
+def test_a_check_that_the_start_had_to_skip_stops_an_old_disk_and_no_healthy_one(
+    production: Stack, copy: Stack, location: Path
+) -> None:
+    production.stop()
+    clone_disk(production, copy)
+    with unmounted(location):
+        spend(production.start())
+    until(production.errors, lambda log: "has passed the check" in log)
+    await_another_cut(location)
+    production.stop()
+
+    with unmounted(location):
+        spend(copy.start())
+    assert copy.exit_code() == os.EX_CONFIG
+    assert LEFT_BEHIND in copy.errors()
+
+
+@pytest.mark.nightly
 def test_both_ways_on_work_with_truncated_journals(
     production: Stack, copy: Stack, location: Path, settings: dict[str, str], tmp_path: Path
 ) -> None:
@@ -172,7 +191,12 @@ def test_a_running_wallet_that_is_left_behind_keeps_paying_and_says_so(
     spend(production.start())
     production.stop()
     with unmounted(location):
+        location.mkdir()  # an empty mount point passes the start's check
         copy.start()
+        until(lambda: copy.pids("backup"), bool)
+        copy.kill("backup", signal.SIGSTOP)
+        shutil.rmtree(location)
+    copy.kill("backup")
     copy.kill("writer")
     spend(copy)
     until(lambda: get(f"{copy.url}/wallet/status"), lambda status: "is not backed up" in status)

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -15,7 +16,7 @@ from infra.backup.cut_counter import CutCounter
 from infra.backup.locations import Folder
 from infra.backup.timeline import cut_name, cut_numbers
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
-from infra.recovery.divergence import why_left_behind
+from infra.recovery.divergence import DivergenceCheck, why_left_behind
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.backup_world import PARTITIONS
 from tests.ewallet.backup.growing_wallet import SECRET, GrowingWallet, stored
@@ -117,6 +118,39 @@ async def test_a_stray_object_hides_no_cut(original: Machine, clone: Machine) ->
     await original.store_cut()
     original.location.create(cut_name("1", 99), b"junk")
     assert await clone.is_left_behind()
+
+
+@pytest.mark.parametrize("obstacle", ["unmounted", "stray object"])
+async def test_a_clone_that_runs_unchecked_hides_no_cut_of_the_original(
+    original: Machine, clone: Machine, tmp_path: Path, obstacle: str
+) -> None:
+    await original.store_cut()
+    if obstacle == "unmounted":
+        original.location.path.rename(tmp_path / "disk")
+    else:
+        original.location.create(cut_name("1", 99), b"junk")
+    for _ in range(3):
+        with suppress(FatalError, OSError):
+            await clone.store_cut()
+    if obstacle == "unmounted":
+        (tmp_path / "disk").rename(original.location.path)
+    assert await clone.is_left_behind()
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("outage_s", [6, 60])
+async def test_a_start_waits_out_a_short_outage_and_owes_its_check_after_a_long_one(
+    original: Machine, clone: Machine, tmp_path: Path, outage_s: int
+) -> None:
+    await original.store_cut()
+    disk = original.location.path.rename(tmp_path / "disk")
+    asyncio.get_running_loop().call_later(outage_s, disk.rename, original.location.path)
+    check = DivergenceCheck(clone.location, SECRET, clone.data)
+    if outage_s > 10:
+        await check.attempt(clone.wallet.broker)
+        assert check.owed.is_set()
+    with pytest.raises(FatalError, match="delete neither"):
+        await check.attempt(clone.wallet.broker)
 
 
 async def test_a_program_without_the_data_folder_neither_stops_the_wallet_nor_hides_a_clone(
