@@ -5,9 +5,12 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from tests.s3.seaweed import WAIT_S_MAX, Seaweed
+
+_PASSED: Final = {"etag", "content-range"}
+"""The response headers that clients need."""
 
 
 class Reply(NamedTuple):
@@ -18,12 +21,25 @@ class Reply(NamedTuple):
     """The connection closes this many bytes before the announced end of the body."""
 
 
+class Exchange(NamedTuple):
+    """A request that was passed on."""
+
+    method: str
+    path: str
+    response_bytes: int
+    """Including the headers."""
+
+
 def error(status: int, code: str) -> Reply:
     return Reply(status, f"<Error><Code>{code}</Code></Error>".encode())
 
 
 @contextmanager
-def relay(s3: Seaweed, fault: Callable[[str], Reply | None]) -> Iterator[str]:
+def relay(
+    s3: Seaweed,
+    fault: Callable[[str], Reply | None] = lambda _: None,
+    exchanges: list[Exchange] | None = None,
+) -> Iterator[str]:
     """Yield an endpoint. `fault` gets `list` or the method, and returns None to pass it on."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -45,8 +61,12 @@ def relay(s3: Seaweed, fault: Callable[[str], Reply | None]) -> Iterator[str]:
             with closing(HTTPConnection(address, timeout=WAIT_S_MAX)) as connection:
                 connection.request(self.command, self.path, body, dict(self.headers))
                 response = connection.getresponse()
-                headers = [each for each in response.getheaders() if each[0].lower() == "etag"]
-                return Reply(response.status, response.read(), tuple(headers))
+                headers = [each for each in response.getheaders() if each[0].lower() in _PASSED]
+                content = response.read()
+            if exchanges is not None:
+                size_bytes = len(bytes(response.headers)) + len(content)
+                exchanges.append(Exchange(self.command, self.path, size_bytes))
+            return Reply(response.status, content, tuple(headers))
 
         def log_message(self, *_: object) -> None:
             pass

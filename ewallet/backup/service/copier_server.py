@@ -13,7 +13,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from contracts.subjects import copier_process_subject, copier_subject
-from ewallet.backup.service.copier import STORAGE_ERRORS, JournalCopier, journal_copier
+from ewallet.backup.service.copier import STORAGE_ERRORS, JournalCopier, PartEnds, journal_copier
 from ewallet.backup.service.copier_messages import (
     LONG_POLL_S,
     OWN_COPY,
@@ -87,6 +87,7 @@ class CopierServer:
         self._location = location
         self._secret = secret
         self._limits = limits
+        self._part_ends = PartEnds()
         self._archive = archive
         self._data_dir = data_dir
         self._missing_parts = missing_parts
@@ -186,6 +187,7 @@ class CopierServer:
             self._archive,
             self._data_dir,
             secret=self._secret,
+            part_ends=self._part_ends,
             concurrent_parts=self._limits.concurrent_parts,
             on_progress=partial(self._note_progress, session),
             new_id=self._new_id,

@@ -20,6 +20,7 @@ from contracts.partitions import all_partitions, with_coordinator
 from contracts.slot_map import SlotMap
 from contracts.subjects import BACKUP_DELAY_SUBJECT, SLOT_MAP_SUBJECT, journal_stream
 from contracts.versions import OLDEST_COMPATIBLE, Version
+from ewallet.backup.service.bootstrap import BUCKET_LIMITS
 from ewallet.backup.service.copier_client import CopierError, GroupCopiers
 from ewallet.backup.service.copier_messages import OWN_COPY
 from ewallet.backup.service.copier_server import CopierServer
@@ -35,6 +36,7 @@ from infra.backup.locations import Folder
 from infra.broker.port import BrokerError, Consumer, Extent, StoredMessage
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.process import FatalError
+from infra.runtime.wall_clock import unix_ms
 from tests.ewallet.backup.backup_world import (
     PARTITIONS,
     by_partition,
@@ -470,3 +472,37 @@ async def test_the_previous_release_reads_the_cuts_of_copiers_only_until_finaliz
         ended = run_previous(*command, site.folder)
         assert ended.returncode
         assert f"and this program is {OLDEST_COMPATIBLE}" in ended.stderr
+
+
+@pytest.mark.parametrize("kind", ["cuts", "tails"])
+@pytest.mark.parametrize("payment_interval_s", [1, 3])
+async def test_in_a_bucket_a_vanished_file_brings_a_full_cut_within_about_ten_seconds(
+    site: Site, kind: str, payment_interval_s: int
+) -> None:
+    clock = asyncio.get_running_loop().time
+    began_ms = unix_ms()
+    await site.copiers()
+    service = await site.service(
+        limits=BUCKET_LIMITS, now_ms=lambda: began_ms + int(1_000 * clock())
+    )
+    await site.check_follows(service)
+    site.files(kind)[0].unlink()
+    for second in range(14):
+        if second % payment_interval_s == 0:
+            await site.wallet.grow(1)
+        with suppress(FatalError):
+            await service.advance()
+        await asyncio.sleep(1)
+    assert await backed_up(site.folder) == site.wallet.count
+
+
+async def test_a_service_learns_of_a_loss_that_another_has_repaired_since_its_listing(
+    site: Site,
+) -> None:
+    service = await site.service(0, BUCKET_LIMITS)
+    for _ in range(2):
+        await site.check_follows(service)
+    site.files("cuts")[0].unlink()
+    await site.check_follows(await site.service(0))
+    await site.check_follows(service)
+    assert service.loss_count == 1
