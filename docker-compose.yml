@@ -113,6 +113,7 @@ x-proxy: &proxy
     # The names that Prometheus scrapes, and those of the load balancer.
     EWALLET_HTTP_HOSTS: proxy-1,proxy-2${EWALLET_HTTP_HOSTS:+,}${EWALLET_HTTP_HOSTS:-}
     EWALLET_HTTP_ORIGINS: ${EWALLET_HTTP_ORIGINS:-} # web applications that may use the API
+    EWALLET_ARROW_TRANSFERS: ${EWALLET_ARROW_TRANSFERS:-} # raise mem_limit with it
     EWALLET_RATE: ${EWALLET_RATE:-} # requests per second, per caller and proxy
     # Traces; the collector must join the network `core`. See docs/operate/logs-and-traces.md.
     OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT:-}

@@ -30,11 +30,13 @@ from proxy.access.quota import Limits
 from proxy.config import ProxySettings, TraceSettings, read_proxy_settings
 from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
+from proxy.http.backlog import SEND_BYTES_MAX, Backlog
 from proxy.http.certificate import read_certificate
 from proxy.http.port import HANDSHAKE_LIMITS, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from proxy.metrics.exporter import Exporter
+from proxy.requests.arrow_limits import ArrowLimits
 from proxy.traces.sampling import Tracer
 
 
@@ -80,6 +82,7 @@ async def _serve(
     gateway = Gateway(broker, proxy_id, slots, await ClusterVersion.load(broker))
     watches = Watches(broker, proxy_id, slots, gateway.query_partition)
     authenticator = await _authenticator(broker, settings)
+    arrow_limits = ArrowLimits(settings.arrow_transfers_max)
     app = App(
         gateway,
         watches,
@@ -94,6 +97,9 @@ async def _serve(
         now_ms=gateway.clocks.wallet_ms,
         needs_clock=True,
         tracer=tracer,
+        arrow_limits=arrow_limits,
+        # The responses to concurrent Arrow batches must not evict each other.
+        send_backlog=Backlog(int(arrow_limits.scale * SEND_BYTES_MAX)),
     )
     raise_open_file_limit(app.connections_max + HANDSHAKE_LIMITS.pending_max)
     server = HttpServer(app)

@@ -20,6 +20,7 @@ from proxy.http.endpoints.table import SECTIONS
 from proxy.http.errors_page import errors_page
 from proxy.http.openapi import describe
 from proxy.http.whole_response import JSON, WholeResponse
+from proxy.requests.arrow_limits import DEFAULT_ARROW_LIMITS, ArrowLimits
 
 CONSOLE: Final = Path(__file__).parent.parent / "console"
 
@@ -58,7 +59,7 @@ class File(Struct, frozen=True):
 
 
 @cache
-def read_files() -> dict[str, File]:
+def read_files(arrow_limits: ArrowLimits = DEFAULT_ARROW_LIMITS) -> dict[str, File]:
     """Return all static files by URL path."""
     contents = {
         path.relative_to(CONSOLE).as_posix(): path.read_bytes()
@@ -71,6 +72,7 @@ def read_files() -> dict[str, File]:
     # Preload the modules, or each level of imports would cost another round trip.
     modules = [name for name in contents if name.endswith(".js") and not name.startswith("docs/")]
     links = "".join(f'<link rel="modulepreload" href="/console/{name}">\n' for name in modules)
+    openapi = describe(SECTIONS, arrow_limits)
     return {
         **{
             folder + name.removesuffix(_GZIP_SUFFIX): _cacheable(name, contents[name])
@@ -79,7 +81,7 @@ def read_files() -> dict[str, File]:
         "/console": _page(console.replace(b"<!-- modules -->\n", links.encode()), folder),
         "/docs": _page(reference, folder, _STYLED_PAGE_POLICY),
         "/docs/errors": _page(errors_page(), folder, root="../"),
-        "/openapi.json": _file(JSON, orjson.dumps(describe(SECTIONS), option=orjson.OPT_INDENT_2)),
+        "/openapi.json": _file(JSON, orjson.dumps(openapi, option=orjson.OPT_INDENT_2)),
     }
 
 

@@ -15,6 +15,7 @@ from proxy.access.authentication import COOKIE
 from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES, PROBLEM_JSON
 from proxy.problems import ALL_KINDS, BY_REJECTION, OUTCOME_UNKNOWN, ProblemDocument, ProblemKind
+from proxy.requests.arrow_limits import DEFAULT_ARROW_LIMITS, ArrowLimits
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS, FIELD_ERRORS
 from proxy.responses.overview import PROBLEM_CODES
 
@@ -107,13 +108,17 @@ _REQUEST_HEADERS: Final = {
 }
 
 
-def describe(sections: Sequence[EndpointSection]) -> dict[str, Any]:
+def describe(
+    sections: Sequence[EndpointSection], arrow_limits: ArrowLimits = DEFAULT_ARROW_LIMITS
+) -> dict[str, Any]:
     """Return the OpenAPI document for the given endpoints."""
     endpoints = [endpoint for section in sections for endpoint in section.endpoints]
     paths: dict[str, dict[str, Any]] = {}
     for section in sections:
         for endpoint in section.endpoints:
             operation = {"tags": [section.name]} | _operation(endpoint)
+            if endpoint.takes_arrow:
+                operation["description"] += f"\n\n{arrow_limits.description}"
             paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = operation
     document = {
         "openapi": "3.1.0",

@@ -16,9 +16,10 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from contracts.limits import ARROW_METADATA_COLUMNS_MAX
+from proxy.requests.arrow_limits import DEFAULT_ARROW_LIMITS, ArrowLimits
 
 _MESSAGES_MAX: Final = 1_000
-"""Record batches and dictionaries in a stream. Even an empty one takes some microseconds."""
+"""Record batches and dictionaries in a stream, by default. Even an empty one takes microseconds."""
 
 _HEADER_BYTES_MAX: Final = 64 * 1_024
 """Size of a message's header. Most have a few hundred bytes."""
@@ -89,11 +90,11 @@ def _unpack(layout: str, data: bytes, position: int) -> int:
     return int(struct.unpack_from(layout, data, position)[0])
 
 
-def check_messages(body: bytes) -> None:
+def check_messages(body: bytes, limits: ArrowLimits = DEFAULT_ARROW_LIMITS) -> None:
     """Raise InvalidArrowError unless pyarrow can read the stream in linear time and memory."""
     try:
         for index, message in enumerate(_messages(body)):
-            if index >= _MESSAGES_MAX:
+            if index >= limits.scale * _MESSAGES_MAX:
                 raise InvalidArrowError("it has too many batches")
             _check_message(message, is_first=index == 0)
     except struct.error:

@@ -9,8 +9,10 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from tests.proxy.conftest import HttpWallet
+from proxy.requests.arrow_limits import DEFAULT_ARROW_LIMITS, ArrowLimits
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.arrow_requests import payment, post, send
+from tests.proxy.requests.arrow_streams import stream
 
 pytestmark = pytest.mark.server
 
@@ -81,3 +83,25 @@ async def test_a_wallet_without_pyarrow_says_what_to_install(
     status, body = await post(wallet, b"")
     assert (status, json.loads(body)["code"]) == (415, "unsupported_media_type")
     assert b"pip install pyarrow" in body
+
+
+@pytest.mark.slow
+async def test_the_limits_and_their_description_follow_the_setting() -> None:
+    """The rows are invalid, so that no time goes into paying them."""
+    chunk = pa.Table.from_pylist([payment("t" * 64, amount_minor=0)] * 125)
+    largest = pa.concat_tables([chunk] * 1_600)
+    assert largest.nbytes > DEFAULT_ARROW_LIMITS.bytes_max
+    one_more_row = stream(pa.concat_tables([largest, chunk.slice(0, 1)]))
+    one_more_byte = bytes(32 * 2**20 + 1)
+    limits = "200,000 transfers and 33,554,432 bytes"
+
+    async with run_wallet(arrow_limits=ArrowLimits(200_000)) as wallet:
+        status, body = await post(wallet, stream(largest))
+        assert status == 200
+        assert len(pa.ipc.open_stream(body).read_all()) == 200_000
+        for too_large in (one_more_row, one_more_byte):
+            status, body = await post(wallet, too_large)
+            assert status == 413
+            assert limits in json.loads(body)["detail"]
+        paths = (await wallet.get("/openapi.json"))["body"]["paths"]
+        assert limits in paths["/wallet/transfers"]["post"]["description"]
