@@ -21,6 +21,9 @@ _STAY_S: Final = 3.0
 
 _VISIT_S_MAX: Final = 60.0
 
+_CATCH_UP_S_MAX: Final = 0.25
+"""A longer delay extends the run instead of raising its rate."""
+
 
 async def _fill_token_cache(visitors: Visitors) -> None:
     """Bring the proxy's cache to its limit, or its growth would look like a leak."""
@@ -52,7 +55,7 @@ async def _churn(visitors: Visitors, proxy: psutil.Process, seconds: int, rate: 
             for _ in range(rate):
                 await slots.acquire()
                 tasks.create_task(make(next(visits)))
-                due_s = max(due_s + 1 / rate, clock())
+                due_s = max(due_s + 1 / rate, clock() - _CATCH_UP_S_MAX)
                 await asyncio.sleep(due_s - clock())
             samples_mb.append(proxy.memory_info().rss / 1e6)
             if second % 60 == 0:
