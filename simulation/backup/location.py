@@ -118,6 +118,11 @@ class SimulatedFolder(Folder):
         upload = partial(super().upload, name, BytesIO(source.read()))
         self.faults.attempt(partial(self._logged, name, upload))
 
+    def replace(self, name: str, data: bytes) -> None:
+        """See Location."""
+        replace = partial(super().replace, name, data)
+        self.faults.attempt(partial(self._logged, name, replace))
+
     def delete(self, name: str) -> None:
         """See Location."""
         delete = partial(super().delete, name)

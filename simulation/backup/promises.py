@@ -32,7 +32,12 @@ from simulation.world import Appended, World
 
 _RESUME_S_MAX: Final = 90.0
 _POLL_S: Final = 0.5
-_ALARMS: Final = ("has gone on without it", "can't be restored", "Cuts have vanished")
+_ALARMS: Final = (
+    "has gone on without it",
+    "can't be restored",
+    "Cuts have vanished",
+    "would not find the newest cut",
+)
 """Phrases that report a loss or another copy of the wallet. No run has either."""
 
 

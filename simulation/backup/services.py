@@ -18,8 +18,8 @@ from ewallet.backup.service.cut_writer import Limits
 from ewallet.backup.service.metrics import BackupMetrics
 from infra.backup.cut_counter import CutCounter
 from infra.broker.slot_map import read_slot_map
-from infra.recovery.divergence import why_left_behind
-from infra.runtime.process import FatalError, retry_until_success
+from infra.recovery.divergence import DivergenceCheck
+from infra.runtime.process import retry_until_success
 from simulation.broker.broker import MemoryBroker
 from simulation.processes import Process
 
@@ -46,11 +46,14 @@ def choose_plan(
     rng: Random, part_bytes: int, marks_dir: Path | None, now_ms: Callable[[], int]
 ) -> BackupPlan:
     """Return a plan whose limits are so small that a short run stores and prunes full cuts."""
+    listing_ms = rng.choice((0, 3_000))
     limits = Limits(
         part_bytes=part_bytes,
         increments=rng.choice((1, 3, 8)),
         superseded_ms=rng.choice((0, 5_000)),
-        idle_listing_ms=rng.choice((0, 20_000)),
+        bookmark_step=rng.choice((1, 10)),
+        listing_ms=listing_ms,
+        idle_listing_ms=10 * listing_ms,
         concurrent_parts=rng.choice((1, 4)),
         reads_in_bulk=marks_dir is not None,
     )
@@ -111,15 +114,13 @@ class ServiceProcess(BackupProcess):
     role = "backup service"
 
     async def serve(self, connection: MemoryBroker) -> None:
-        """Make the start's check of `ewallet up`, and run as `ewallet backup run` does."""
+        """Run as `ewallet backup run` does. An embedded wallet first makes the check of `up`."""
         await retry_until_success(connection, partial(read_slot_map, connection), "the slot map")
         archive, secret = self.settings.required_backup()
         data_dir = self.plan.marks_dir
         if data_dir is not None:
             CutCounter(data_dir, archive.location).provide()
-        check = partial(why_left_behind, connection, archive.location, secret, data_dir)
-        if reason := await retry_until_success(connection, check, "the journals"):
-            raise FatalError(reason)
+            await DivergenceCheck(archive.location, secret, data_dir).attempt(connection)
         await serve_backup(self._context(connection))
 
 
