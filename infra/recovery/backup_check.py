@@ -55,7 +55,7 @@ async def lasting_holes(
 ) -> HoleSearch:
     """Find the holes that the backup service can't fill from NATS. See `Inventory.holes`.
 
-    `only` limits the search to some partitions. Raise BrokerError or OSError.
+    `only` limits the search to these partitions, unless it is None. Raise BrokerError or OSError.
     """
     ends = {}
     is_any_truncated = False
@@ -65,7 +65,7 @@ async def lasting_holes(
         needed_through = 0 if is_whole_in_nats else extent.first
         if not is_whole_in_nats:
             is_any_truncated = True  # a restore may then need the base of every partition
-        if not only or partition in only:
+        if only is None or partition in only:
             ends[partition] = StoredEnd(extent.archived_as, needed_through)
     if not is_any_truncated:
         return HoleSearch([], is_complete=True)

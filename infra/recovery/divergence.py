@@ -115,7 +115,7 @@ async def _is_behind(
         if await in_archive_thread(counter.is_behind, cut.count):
             return True
     for partition, journal in cut.journals.items():
-        if only and partition not in only:
+        if only is not None and partition not in only:
             continue
         try:
             await checked_mark(broker, partition, data_dir)

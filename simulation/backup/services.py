@@ -9,11 +9,10 @@ from random import Random
 from typing import Final
 
 from ewallet.backup.service.bootstrap import (
-    BackupContext,
-    BackupSettings,
     serve_backup,
     serve_copier,
 )
+from ewallet.backup.service.context import BackupContext, BackupSettings
 from ewallet.backup.service.cut_writer import Limits
 from ewallet.backup.service.metrics import BackupMetrics
 from infra.backup.cut_counter import CutCounter

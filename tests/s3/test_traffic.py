@@ -10,11 +10,10 @@ import pytest
 
 from ewallet.backup.service.bootstrap import (
     BUCKET_LIMITS,
-    BackupContext,
-    BackupSettings,
     serve_backup,
     serve_copier,
 )
+from ewallet.backup.service.context import BackupContext, BackupSettings
 from infra.backup.archive import Archive
 from infra.backup.locations import Bucket
 from infra.broker.port import Broker

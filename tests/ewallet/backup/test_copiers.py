@@ -25,7 +25,7 @@ from ewallet.backup.service.copier_client import CopierError, GroupCopiers
 from ewallet.backup.service.copier_messages import OWN_COPY
 from ewallet.backup.service.copier_server import CopierServer
 from ewallet.backup.service.cut_writer import CutWriter, Limits
-from ewallet.backup.service.refill import refill
+from ewallet.backup.service.refill import Refiller, refill
 from ewallet.cli.operator.backup_status import show_status
 from ewallet.history.source import DamagedHistoryError
 from ewallet.history.stored_cuts import read_cut
@@ -69,6 +69,8 @@ class Site:
     folder: Folder
     stack: AsyncExitStack
     copy_id: str = OWN_COPY
+    client: GroupCopiers | None = None
+    """That of the latest service."""
 
     async def copier(
         self, number: int, folder: Folder | None = None, secret: str = SECRET
@@ -85,8 +87,8 @@ class Site:
 
     async def service(self, count: int = 2, limits: Limits = SMALL, **options: Any) -> CutWriter:
         place = self.wallet.broker, self.folder, SECRET
-        copiers = GroupCopiers(*place, count, self.copy_id) if count else None
-        service = CutWriter(*place, limits=limits, copiers=copiers, **options)
+        self.client = GroupCopiers(*place, count, self.copy_id) if count else None
+        service = CutWriter(*place, limits=limits, copiers=self.client, **options)
         return await self.stack.enter_async_context(service)
 
     async def check_follows(self, service: CutWriter, frames: int = 10) -> None:
@@ -219,8 +221,8 @@ async def test_a_dead_copier_is_named_in_the_status_while_the_others_store_their
     assert not site.files("cuts")
     assert [*site.folder.path.glob("EVT_0-*/*")]
 
-    assert service.copiers
-    await site.wallet.broker.serve(BACKUP_DELAY_SUBJECT, service.copiers.describe_delay)
+    assert site.client
+    await site.wallet.broker.serve(BACKUP_DELAY_SUBJECT, site.client.describe_delay)
     faults = dict[str, str]()
     watch = BackupWatch(site.wallet.broker, Archive(site.folder), SECRET, tmp_path)
     async with running(watch.run(PARTITIONS, faults)):
@@ -231,7 +233,7 @@ async def test_a_dead_copier_is_named_in_the_status_while_the_others_store_their
         await site.check_follows(service)
         await asyncio.sleep(30)
         assert not faults
-    assert await service.copiers.describe_delay(b"") is None
+    assert await site.client.describe_delay(b"") is None
 
 
 def slow_down_journal_2(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -274,8 +276,8 @@ async def test_a_slow_copier_is_named_and_awaited_as_long_as_it_makes_progress(
     slow_down_journal_2(site, monkeypatch)
     advancing = asyncio.create_task(service.advance())
     await asyncio.sleep(600)
-    assert service.copiers
-    delay = await service.copiers.describe_delay(b"")
+    assert site.client
+    delay = await site.client.describe_delay(b"")
     assert delay
     assert delay.startswith(b"Copier 1 (partitions 1-2) is slow")
     assert await advancing
@@ -408,8 +410,10 @@ async def test_each_copier_checks_its_own_parts_and_together_they_leave_none_unr
     cut = stored(site.folder).cut
     (lost,) = site.folder.path.glob("EVT_2-*/1")
     lost.unlink()
+    refiller = Refiller(site.wallet.broker, archive, SECRET)
+    await refiller.maintain_base(cut)
     for partitions, is_last in (([], False), (with_coordinator([0]), False), ([1, 2], True)):
-        assert await refill(site.wallet.broker, archive, cut, SECRET, partitions) == []
+        assert await refiller.refill_partitions(cut, partitions) == []
         assert lost.exists() == is_last
         inventory = Inventory(archive, cut.timeline, SECRET)
         inventory.holes(cut.stored_ends, None, may_read=False)
@@ -423,7 +427,7 @@ async def test_a_part_that_was_restored_with_an_earlier_time_is_read_only_once(s
     await refill(site.wallet.broker, archive, cut, SECRET)
     (part,) = site.folder.path.glob("EVT_2-*/1")
     os.utime(part, (1, 1))
-    await refill(site.wallet.broker, archive, cut, SECRET, [2])
+    await Refiller(site.wallet.broker, archive, SECRET).refill_partitions(cut, [2])
     inventory = Inventory(archive, cut.timeline, SECRET)
     assert inventory.holes(cut.stored_ends, None, may_read=False) == []
     assert not inventory.has_unread

@@ -228,5 +228,6 @@ async def test_a_writer_compares_only_its_own_journals_with_the_last_cut(
     await clone.wallet.grow(1)
     await clone.store_cut()
     why = partial(why_left_behind, original.wallet.broker, original.location, SECRET, None)
+    assert not await why(only=[])
     behind = [each for each in all_partitions(PARTITIONS) if await why(only=[each])]
     assert len(behind) == 1
