@@ -4,7 +4,7 @@
 `lineage` their ancestors, `snapshot_store` the snapshots, and `timeline` the layout of the rest.
 `succession` says which timeline is the current one, `inventory` which files are lost, and `base`
 where the history begins after such a loss. `cut_counter` ties the cuts to one data folder.
-The service that fills it is `ewallet.backup.service`.
+`ewallet.backup` has the map of all code that fills and restores it.
 
 Invariants:
 
