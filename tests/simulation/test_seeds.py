@@ -172,8 +172,9 @@ def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
 
 @pytest.mark.slow
 def test_a_seed_gives_the_same_journals_in_any_process() -> None:
+    """This seed has a split, copiers and a disaster."""
     with ThreadPoolExecutor() as at_the_same_time:
-        first, again = at_the_same_time.map(_journals, [(2, "0"), (2, "4242")])
+        first, again = at_the_same_time.map(_journals, [(24, "0"), (24, "4242")])
     assert first.strip()
     assert first == again
 
