@@ -40,10 +40,7 @@ def main(options: argparse.Namespace) -> None:
     os.umask(0o077)  # only this user may read the secrets and the databases
     folder = options.data_dir.resolve()
     folder.mkdir(parents=True, exist_ok=True)
-    # The start repeats the folder's payments, which must never reach another wallet.
-    wants_own_wallet = options.wallet_url is None
-    if (folder / "app.db").exists() and (folder / "wallet").exists() != wants_own_wallet:
-        sys.exit(f"{folder} belongs to another wallet. Check --wallet-url and --data-dir.")
+    bind_to_wallet(folder, options.wallet_url or "its own")
     # A browser keeps the cookies of these two apart, so each can have its own customer.
     origins = [f"http://{HOST}:{options.port}", f"http://localhost:{options.port}"]
     signing_key = stored(folder / "signing-key", lambda: secrets.token_bytes(32))
@@ -56,7 +53,7 @@ def main(options: argparse.Namespace) -> None:
         "EWALLET_JWT_KEYS": str(folder / "jwks.json"),
         "EWALLET_HTTP_ORIGINS": ",".join(origins),
     }
-    if wants_own_wallet:
+    if options.wallet_url is None:
         with own_wallet(settings, folder, options.wallet_port) as key:
             asyncio.run(run(options, f"http://{HOST}:{options.wallet_port}", key, tokens, origins))
         return
@@ -69,6 +66,19 @@ def main(options: argparse.Namespace) -> None:
     if not key:
         sys.exit("Set EWALLET_KEY to that key, and start the app again.")
     asyncio.run(run(options, options.wallet_url.rstrip("/"), key, tokens, origins))
+
+
+def bind_to_wallet(folder: Path, url: str) -> None:
+    """Exit if the folder has another wallet's payments, which the start would repeat here."""
+    path = folder / "wallet-url"
+    if not (folder / "app.db").exists():
+        path.unlink(missing_ok=True)  # an earlier start may have had a typo
+    bound_url = stored(path, url.encode).decode()
+    if bound_url.rstrip("/") != url.rstrip("/"):
+        sys.exit(
+            f"{folder} belongs to another wallet ({bound_url}). Use another --data-dir."
+            f" If that wallet has only moved, delete {path}."
+        )
 
 
 async def run(
@@ -91,7 +101,7 @@ async def run(
         await payments.open_accounts()
         await ledger.repeat_writes()
     except WalletError as error:
-        sys.exit(f"The wallet is not up to date, so the app did not start: {error}")
+        sys.exit(f"Not all writes could be repeated. Start the app again later. {error}")
     print("Repeated the app's writes, in case the wallet has lost any.")
     if options.repeat_only:
         return
@@ -175,7 +185,7 @@ def create_key(settings: dict[str, str]) -> bytes:
 
 
 def stored(path: Path, generate: Callable[[], bytes]) -> bytes:
-    """Return the secret in a file, which the first start generates."""
+    """Return the content of a file, which the first start generates."""
     if not path.exists():
         draft = path.with_suffix(".new")
         draft.write_bytes(generate())

@@ -4,6 +4,7 @@ from sqlite3 import Row
 from typing import Any
 
 from .customers import Customers
+from .ledger import payment_id_of
 from .payments import Payments
 
 LINES = 50
@@ -20,7 +21,7 @@ async def history(customers: Customers, payments: Payments, me: str) -> list[dic
     refunded = {each["refund_of"]["transaction_id"] for each in entries if "refund_of" in each}
     lines = []
     for entry in entries:
-        payment_id = entry["transaction_id"].removesuffix(":outcome")
+        payment_id = payment_id_of(entry["transaction_id"])
         line = describe(payments.visible_to(me, payment_id))
         line["name"] = customers.name_of(entry["counterparty_id"])
         line["amount"] = entry["amount"]
@@ -29,7 +30,7 @@ async def history(customers: Customers, payments: Payments, me: str) -> list[dic
         line["is_refunded"] = entry["transaction_id"] in refunded
         lines.append(line)
 
-    booked = {entry["transaction_id"] for entry in entries}
+    booked = {payment_id_of(entry["transaction_id"]) for entry in entries}
     lines += [line for line in not_completed if line["id"] not in booked]
     return sorted(lines, key=lambda line: line["at"], reverse=True)
 

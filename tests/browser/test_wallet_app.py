@@ -169,6 +169,22 @@ def test_an_old_request_is_sent_only_if_she_confirms_it_and_under_its_old_id(
     assert payment["id"] == str(uuid5(request_id, mina.account_id))
 
 
+def test_a_request_that_another_tab_has_paid_does_not_pass_for_discarded(
+    mina: Customer, joon: Customer
+) -> None:
+    mina.page.route("**/api/send", lambda route: route.abort())
+    with mina.page.expect_event("requestfailed"):
+        mina.send(joon, "30")
+    mina.page.reload()
+    expect(mina.page.get_by_role("dialog")).to_contain_text("it hasn't reached us")
+    other_tab = mina.context.new_page()
+    other_tab.goto("/")
+    other_tab.get_by_role("button", name="Confirm").click()
+    joon.expect_balance("$30.00")
+    mina.tap("Discard")
+    mina.expect_notice("had already reached us")
+
+
 @pytest.mark.parametrize(
     "change",
     [

@@ -92,6 +92,13 @@ class Site:
         self.ewallet("restore", backup)
         self._start_wallet()
 
+    def book_what_the_log_lists(self, state: str = "completed") -> None:
+        """Resolve the declined repeats as the tutorial says."""
+        listed = re.findall(r"Book (\d+) from (\S+) to (\S+) as (\S+)\.", self.app.log.read_text())
+        for amount, payer, payee, transaction_id in listed:
+            self.operator.transfer(payer, payee, amount, "KRW", transaction_id, force=True)
+        self.app.sql("app", "UPDATE payments SET state = ? WHERE state = 'review'", state)
+
     def balances(self, *customers: Customer) -> list[str]:
         return [self.operator.account(each.account_id)["balance"] for each in customers]
 
@@ -135,6 +142,12 @@ def test_each_mistake_in_the_set_up_gets_a_sentence(site: Site, tmp_path: Path) 
     assert "lacks these scopes: transfer, every-account" in app.run(*site.options)
     app.key = site.app.key
     assert "rejects the app's tokens" in app.run(*site.options)
+
+
+@pytest.mark.usefixtures("sign_up")
+def test_the_payments_of_a_trial_never_reach_the_next_wallet(site: Site) -> None:
+    site.app.kill()
+    assert "belongs to another wallet" in site.app.run("--wallet-url=https://127.0.0.1:1")
 
 
 def test_an_amount_that_the_currency_lacks_never_reaches_the_card(
@@ -190,6 +203,7 @@ def test_a_restore_loses_no_payment_and_adds_none(site: Site, sign_up: SignUp) -
     pay(mina, "withdrawal", "400")
     pay(joon, "top-up", "70")
     hana = sign_up()
+    unwanted = pay(joon, "send", "32", to=mina.name)
     # She spends money before the app learns that it has arrived.
     with app.trigger("app", f"BEFORE INSERT ON transfers WHEN new.payer = '{CARDS}'", FAIL):
         assert hana.post("top-up", amount="100", pretend="accept").status == 500
@@ -200,7 +214,7 @@ def test_a_restore_loses_no_payment_and_adds_none(site: Site, sign_up: SignUp) -
     with silence(app, "pretend-bank"):
         assert pay(hana, "withdrawal", "4")["state"] == "pending"
     # The restore loses this cap, so the wallet would accept what it declines now.
-    site.operator.change_account(joon.account_id, max_balance="70")
+    site.operator.change_account(joon.account_id, max_balance="38")
     assert pay(hana, "send", "8", to=joon.name)["state"] == "failed"
     with app.trigger("app", "BEFORE UPDATE ON payments", FAIL):  # reversed, but still pending
         assert joon.post("top-up", amount="16", pretend="accept").status == 500
@@ -209,6 +223,8 @@ def test_a_restore_loses_no_payment_and_adds_none(site: Site, sign_up: SignUp) -
     customers.write_text(customers.read_text().replace('"2000"', '"30000"'))
 
     site.restore(backup)
+    app.sql("app", "DELETE FROM transfers WHERE id = ?", unwanted["id"])  # as for `--until`
+    app.sql("app", "UPDATE payments SET state = 'failed' WHERE id = ?", unwanted["id"])
     with (
         app.trigger("pretend-cards", "BEFORE INSERT ON orders", FAIL),
         app.trigger("pretend-bank", "BEFORE INSERT ON orders", FAIL),
@@ -260,11 +276,45 @@ def test_a_declined_repeat_blocks_its_customer_until_a_person_decides(
     expect(mina.page.get_by_role("alert")).to_contain_text("checked an earlier payment")
     assert pay(joon, "top-up", "1")["state"] == "completed"
 
-    site.operator.transfer(mina.account_id, BANK, "400", "KRW", "restored-1", force=True)
-    site.operator.transfer(CARDS, mina.account_id, "700", "KRW", "restored-2")
-    app.sql("app", "UPDATE payments SET state = 'completed' WHERE state = 'review'")
+    site.book_what_the_log_lists()
     respond(app, "pretend-bank")
     app.kill()
     site.start_app()  # the decision outlasts the next repeat
     assert pay(mina, "top-up", "2")["state"] == "completed"
     assert site.balances(mina) == ["803"]
+
+
+def test_a_payment_that_a_person_booked_outlasts_a_second_restore_and_can_be_refunded(
+    site: Site, sign_up: SignUp
+) -> None:
+    app = site.app
+    in_review = "SELECT id FROM payments WHERE state = 'review'"
+    mina, joon = sign_up(), sign_up()
+    backup = site.back_up()
+    # She spends a top-up that both the app and the restore lose, so the repeats lack the funds.
+    with app.trigger("app", f"BEFORE INSERT ON transfers WHEN new.payer = '{CARDS}'", FAIL):
+        assert mina.post("top-up", amount="100", pretend="accept").status == 500
+        sent = pay(mina, "send", "60", to=joon.name, note="Dinner")
+        with silence(app, "pretend-bank"):
+            withdrawal = pay(mina, "withdrawal", "30", "reject")
+        app.kill()
+    site.restore(backup)
+    app.run(*site.options, "--repeat-only", exit_code=0)
+    backup = site.back_up()
+    site.book_what_the_log_lists("pending")
+
+    site.restore(backup)
+    app.run(*site.options, "--repeat-only", exit_code=0)
+    assert set(app.sql("app", in_review)) == {(sent["id"],), (withdrawal["id"],)}
+    site.book_what_the_log_lists("pending")
+    respond(app, "pretend-bank")
+    site.start_app()
+    assert site.balances(mina, joon) == ["40", "60"]
+    expect(joon.lines("Dinner")).to_contain_text("+₩60")
+    joon.refund()
+    expect(joon.lines("Dinner")).to_contain_text("Refunded")
+    assert len(mina.get("home")["history"]) == 5
+    app.kill()
+    site.start_app()
+    assert app.sql("app", in_review) == []
+    assert site.balances(mina, joon) == ["100", "0"]

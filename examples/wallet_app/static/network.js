@@ -33,12 +33,18 @@ export async function deliver(accountId, { route, body, consentedAt = 0 }, askAg
   const key = `${accountId}/${body.request_id}`;
   localStorage.setItem(key, JSON.stringify({ route, body }));
   let payment;
+  let isDiscarded = false;
   while (!payment) {
     try {
-      const isEndedInAnotherTab = !localStorage.getItem(key);
-      if (isEndedInAnotherTab || Date.now() - consentedAt > CONSENT_MS) {
+      const isEnded = !localStorage.getItem(key); // perhaps in another tab
+      if (isEnded || Date.now() - consentedAt > CONSENT_MS) {
         payment = await call("look-up", { body, accountId });
-        if (payment || isEndedInAnotherTab || !(await askAgain(route, body))) break;
+        if (payment || isEnded) break;
+        if (!(await askAgain(route, body))) {
+          localStorage.removeItem(key);
+          isDiscarded = true;
+          continue; // it may have arrived while she was deciding
+        }
         consentedAt = Date.now();
       }
       payment = await call(route, { body, accountId });
@@ -48,6 +54,7 @@ export async function deliver(accountId, { route, body, consentedAt = 0 }, askAg
     }
   }
   localStorage.removeItem(key);
+  if (payment && isDiscarded) return { state: "too-late" };
   return payment ?? { state: "discarded" };
 }
 

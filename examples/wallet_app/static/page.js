@@ -188,6 +188,7 @@ async function pay(request) {
     pending: "We have your request. Your activity shows how it goes.",
     review: "We need to check this payment. Don't enter it again.",
     discarded: "We won't send that request again.",
+    "too-late": "That request had already reached us. Check your activity before you pay again.",
     failed: whyFailed(payment),
   }[payment.state];
   $("nav").inert = false;
