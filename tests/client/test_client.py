@@ -609,6 +609,38 @@ async def test_dividing_a_batch_does_not_hide_that_it_may_have_been_paid(
     assert [len(body) for _, _, body in wallet.requests] == [2, 2, 1]
 
 
+async def test_a_retry_that_is_too_large_is_divided_in_order(wallet: ScriptedApi) -> None:
+    """Proxies have different limits while an operator changes the setting."""
+    pending, completed = {"status": "pending"}, {"status": "completed"}
+    wallet.script = [
+        (200, 3 * [pending]),
+        (413, {}),
+        (200, [pending, completed]),
+        (200, 2 * [completed]),
+    ]
+    transfers = [{"transaction_id": name} for name in "abc"]
+    async with AsyncWalletClient(wallet.url) as client:
+        assert [each async for each in client.transfer_batch(transfers)] == 3 * [completed]
+    sent = ["".join(each["transaction_id"] for each in body) for _, _, body in wallet.requests]
+    assert sent == ["abc", "abc", "ab", "ac"]
+
+
+async def test_a_pending_transfer_stays_pending_if_every_retry_is_too_large(
+    wallet: ScriptedApi,
+) -> None:
+    pending = {"status": "pending"}
+    wallet.script = [(200, 2 * [pending]), (413, {}), (413, {})]
+    async with AsyncWalletClient(wallet.url) as client:
+        assert [each async for each in client.transfer_batch([{}, {}])] == 2 * [pending]
+
+
+@pytest.mark.parametrize("size", [0, -1])
+async def test_a_batch_size_must_be_positive(wallet: ScriptedApi, size: int) -> None:
+    async with AsyncWalletClient(wallet.url) as client:
+        with pytest.raises(RejectedError, match="batch size"):
+            await anext(client.transfer_batch([{}], batch_size=size))
+
+
 async def test_no_part_of_a_divided_batch_overtakes_a_pending_transfer(wallet: ScriptedApi) -> None:
     """The 401 ends the retries of the first half. The second half is divided again."""
     pending, completed = {"status": "pending"}, {"status": "completed"}

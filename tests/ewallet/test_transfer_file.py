@@ -254,3 +254,15 @@ async def test_float_ids_that_are_meant_are_paid_in_a_file_that_is_sent_as_arrow
     rows = "".join(f"{number}.0,bank,ann,0.01,USD,\n" for number in range(BATCH_ROWS))
     result = await pay(wallet, tmp_path / "may.csv", HEAD + rows, "--allow-float-ids")
     assert result.exit_code == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "size", "requests"), [(5, 2, 3), (21_000, 200_000, 1)])
+async def test_an_option_chooses_the_transfers_in_a_request(
+    wallet: HttpWallet, tmp_path: Path, count: int, size: int, requests: int
+) -> None:
+    await wallet.open("bank", overdraft="1000.00")
+    rows = "".join(f"t{number},bank,ann,0.01,USD,\n" for number in range(count))
+    result = await pay(wallet, tmp_path / "may.csv", HEAD + rows, f"--batch-size={size}")
+    assert result.stdout.splitlines()[-1] == f"{count:,} completed, 0 rejected, 0 pending"
+    assert wallet.app.exporter.responses["/wallet/transfers", 200] == requests

@@ -66,6 +66,12 @@ def test_an_impossible_idle_time_is_rejected(text: str) -> None:
         read_proxy_settings({"EWALLET_HTTP_IDLE_S": text})
 
 
+@pytest.mark.parametrize("text", ["99999", "400001"])
+def test_an_arrow_limit_outside_its_range_is_rejected(text: str) -> None:
+    with pytest.raises(FatalError, match="EWALLET_ARROW_TRANSFERS"):
+        read_proxy_settings({"EWALLET_ARROW_TRANSFERS": text})
+
+
 TOKENS = {
     "EWALLET_AUTH": "1",
     "EWALLET_JWT_ISSUER": "https://issuer.example",

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from ewallet_client._columns import metadata_column, normalised, problem_of_ignoring
 
 BATCH_ROWS: Final = 20_000
-"""Transfers that are in memory at a time."""
+"""Transfers that are in memory at a time, unless `--batch-size` needs more."""
 
 _FIELDS: Final = {
     "transactionid": "transaction_id",

@@ -14,7 +14,6 @@ from typing import IO, Final
 
 from contracts.money import CurrencyLookup
 from ewallet.cli.payment_file.columns import (
-    BATCH_ROWS,
     REQUIRED,
     InvalidFileError,
     RawBatch,
@@ -81,14 +80,14 @@ class CsvReader:
         }
         self._last_required = max(required, key=required.__getitem__)
 
-    def batches(self) -> Iterator[RawBatch]:
+    def batches(self, batch_rows: int) -> Iterator[RawBatch]:
         """Yield the transfers in order."""
         rows = (
             (number, cells if len(cells) == len(self._names) else self._fitted(number, cells))
             for number, cells in self._records
             if "".join(cells).strip(_BLANK)
         )
-        while batch := dict(islice(rows, BATCH_ROWS)):
+        while batch := dict(islice(rows, batch_rows)):
             numbers = list(batch)
             columns = list(zip(*batch.values(), strict=True))
             self._check_unnamed(numbers, columns)

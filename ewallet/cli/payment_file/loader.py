@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from contracts.money import CurrencyLookup, iso_currency
-from ewallet.cli.payment_file.columns import InvalidFileError, listed
+from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError, listed
 from ewallet.cli.payment_file.csv_reader import CsvReader
 from ewallet.cli.payment_file.validation import (
     Batch,
@@ -77,6 +77,7 @@ def load(
     lookup: CurrencyLookup = iso_currency,
     *,
     allow_float_ids: bool = False,
+    batch_rows: int = BATCH_ROWS,
 ) -> Iterator[PaymentFile]:
     """Validate a CSV or Parquet file, and yield its transfers. Raise InvalidFileError."""
     # Both files are private and have no name, so nothing is left behind after a crash.
@@ -88,7 +89,7 @@ def load(
                 warn(f"Ignored columns: {listed(reader.header.ignored)}.")
             file = PaymentFile(reader.unit, spool)
             separator = _decimal_separator(reader.delimiter, options.decimal_separator)
-            results = (validate(raw, separator, lookup) for raw in reader.batches())
+            results = (validate(raw, separator, lookup) for raw in reader.batches(batch_rows))
             _check(file.unit, _spool_valid(results, file))
         if not allow_float_ids:
             _check_ids(file, warn)

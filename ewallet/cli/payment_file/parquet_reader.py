@@ -9,7 +9,6 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from ewallet.cli.payment_file.columns import (
-    BATCH_ROWS,
     InvalidFileError,
     RawBatch,
     parse_header,
@@ -41,12 +40,12 @@ class ParquetReader:
                 " units. Rename it to amount_minor if they are cents, or use decimals or strings."
             )
 
-    def batches(self) -> Iterator[RawBatch]:
+    def batches(self, batch_rows: int) -> Iterator[RawBatch]:
         """Yield the transfers in order."""
         names = {field: self._names[index] for field, index in self.header.indexes.items()}
         first = 1
         with _as_invalid_file():
-            for batch in self._file.iter_batches(BATCH_ROWS, columns=list(names.values())):
+            for batch in self._file.iter_batches(batch_rows, columns=list(names.values())):
                 yield RawBatch(
                     list(range(first, first + len(batch))),
                     {field: _texts(name, batch[name]) for field, name in names.items()},

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from ewallet_client._batch_size import BatchSizer
+from ewallet_client._batch_size import BatchSizer, must_divide
 from ewallet_client._batch_split import Transfers, split
 from ewallet_client._batches import JSON_TRANSFERS_MAX, Batch, json_batches
 from ewallet_client._retries import Backoff
 from ewallet_client._transport import Transport, Write
-from ewallet_client.errors import CONFLICT, CONFLICT_DETAIL, WalletError
+from ewallet_client.errors import CONFLICT, CONFLICT_DETAIL, WalletError, invalid_request
 from ewallet_client.types import FieldProblem, TransferOutcome
 
 RATE_LIMIT_WAITS_MAX: Final = 10
@@ -30,16 +30,20 @@ class BatchSeries:
     one of an earlier batch is not sent, and is reported as pending.
     """
 
-    def __init__(self, coordination: str | None) -> None:
+    def __init__(self, coordination: str | None, batch_size: int | None) -> None:
+        if batch_size is not None and batch_size < 1:
+            raise invalid_request("The batch size must be above zero.")
+        self._batch_size = batch_size
         self._coordination = coordination
-        self._sizer = BatchSizer()
+        self._sizer = BatchSizer(batch_size)
         self._payers = set[str]()
         """The payers of transfers that stayed pending, and may still be decided at any time."""
         self._payees = set[str]()
 
     def batches(self, transfers: Transfers, *, allow_float_ids: bool) -> Iterator[Batch]:
         """Yield the batches to `send`. Input is consumed lazily."""
-        return self._sizer.parts(split(transfers, allow_float_ids=allow_float_ids))
+        batches = split(transfers, allow_float_ids=allow_float_ids, arrow_rows=self._batch_size)
+        return self._sizer.parts(batches)
 
     async def send(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
         """Return the outcomes of the next batch, or none if it must be resent in parts."""
@@ -92,6 +96,7 @@ async def _transfer_batch(
     """
     backoff = Backoff(transport.timeout_s, extensions=RATE_LIMIT_WAITS_MAX)
     outcomes = await _send(transport, batch, coordination, backoff)
+    retry_size = len(batch)
     with suppress(WalletError):
         while backoff.remaining_s:
             pending = [index for index, each in enumerate(outcomes) if each["status"] == "pending"]
@@ -100,8 +105,17 @@ async def _transfer_batch(
             await backoff.wait()
             if transport.is_closed:
                 return outcomes
-            retried = await _send(transport, batch.take(pending), coordination, backoff)
-            for index, outcome in zip(pending, retried, strict=True):
+            # Always the earliest pending transfers, so that none is overtaken.
+            indices = pending[:retry_size]
+            part = batch.take(indices)
+            try:
+                retried = await _send(transport, part, coordination, backoff)
+            except WalletError as error:
+                if not must_divide(part, error):
+                    raise
+                retry_size = (len(part) + 1) // 2  # the retry reached a proxy with a lower limit
+                continue
+            for index, outcome in zip(indices, retried, strict=True):
                 outcomes[index] = outcome
     with suppress(WalletError):
         await _add_field_errors(transport, batch, outcomes)

@@ -1,4 +1,4 @@
-"""Adapts the size of batches to a reverse proxy that limits request bodies."""
+"""Adapts the size of batches to the limits of the wallet, or of a reverse proxy before it."""
 
 import sys
 from collections.abc import Awaitable, Iterable, Iterator
@@ -7,9 +7,14 @@ from typing import TypeVar
 
 from ewallet_client._batches import Batch
 from ewallet_client._transport import unknown_outcome
-from ewallet_client.errors import RejectedError, UnknownOutcomeError
+from ewallet_client.errors import RejectedError, UnknownOutcomeError, WalletError
 
 Outcome = TypeVar("Outcome")
+
+
+def must_divide(batch: Batch, error: WalletError) -> bool:
+    """Return whether a batch failed for its size, and can be made smaller."""
+    return error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and len(batch) > 1
 
 
 class BatchSizer:
@@ -18,8 +23,8 @@ class BatchSizer:
     Send each of `parts` through `attempt` before taking the next.
     """
 
-    def __init__(self) -> None:
-        self._items_max = sys.maxsize
+    def __init__(self, items_max: int | None = None) -> None:
+        self._items_max = items_max or sys.maxsize
         self._is_in_doubt = False
         """Whether a part may have reached the wallet before its retry got the `413`."""
 
@@ -40,7 +45,7 @@ class BatchSizer:
         try:
             return await request
         except (RejectedError, UnknownOutcomeError) as error:
-            if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and len(part) > 1:
+            if must_divide(part, error):
                 self._items_max = (len(part) + 1) // 2
                 self._is_in_doubt |= isinstance(error, UnknownOutcomeError)
                 return []

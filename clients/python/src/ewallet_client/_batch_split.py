@@ -15,7 +15,9 @@ from ewallet_client.errors import invalid_request
 Transfers = ArrowTable | Iterable[Mapping[str, object] | ArrowTable]
 
 
-def split(transfers: Transfers, *, allow_float_ids: bool = False) -> Iterator[Batch]:
+def split(
+    transfers: Transfers, *, allow_float_ids: bool = False, arrow_rows: int | None = None
+) -> Iterator[Batch]:
     """Yield the batches for a table, or a series of dicts and tables. Input is consumed lazily."""
     items: Iterable[Any] = [transfers] if isinstance(transfers, ArrowTable) else transfers
     # By type, because checking an instance against a protocol is slow.
@@ -27,7 +29,7 @@ def split(transfers: Transfers, *, allow_float_ids: bool = False) -> Iterator[Ba
         items = map(_check_terms, items)
     for are_tables, group in groupby(items, lambda item: is_table(type(item))):
         if are_tables:
-            yield from _batches_of_tables(group, allow_float_ids=allow_float_ids)
+            yield from _batches_of_tables(group, arrow_rows, allow_float_ids=allow_float_ids)
         else:
             yield from json_batches(group)
 
@@ -44,7 +46,9 @@ def _check_terms(item: Any) -> Any:
     return item
 
 
-def _batches_of_tables(tables: Iterable[ArrowTable], *, allow_float_ids: bool) -> Iterator[Batch]:
+def _batches_of_tables(
+    tables: Iterable[ArrowTable], arrow_rows: int | None, *, allow_float_ids: bool
+) -> Iterator[Batch]:
     if find_spec("pyarrow") is None:
         command = shlex.join([sys.executable, "-m", "pip", "install", "pyarrow"])
         raise ModuleNotFoundError(
@@ -54,4 +58,4 @@ def _batches_of_tables(tables: Iterable[ArrowTable], *, allow_float_ids: bool) -
 
     ids = None if allow_float_ids else IdCheck()
     for table in tables:
-        yield from table_batches(table, ids)
+        yield from table_batches(table, ids, arrow_rows)

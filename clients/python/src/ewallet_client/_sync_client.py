@@ -141,6 +141,7 @@ class WalletClient:
         *,
         coordination: str | None = None,
         allow_float_ids: bool = False,
+        batch_size: int | None = None,
     ) -> Iterator[TransferOutcome]:
         """Send any number of transfers in batches, and yield their outcomes in the same order.
 
@@ -149,7 +150,7 @@ class WalletClient:
 
         def outcomes() -> Iterator[TransferOutcome]:
             warning.detach()
-            series = BatchSeries(coordination)
+            series = BatchSeries(coordination, batch_size)
             for batch in series.batches(transfers, allow_float_ids=allow_float_ids):
                 transport = self._client()._transport  # noqa: SLF001 - two faces of one client
                 yield from background_loop().run(series.send(transport, batch))

@@ -27,7 +27,7 @@ from ewallet_client._transport import Response
 from ewallet_client.errors import RejectedError, invalid_request
 from ewallet_client.types import TransferOutcome
 
-ARROW_TRANSFERS_MAX: Final = 20_000
+ARROW_ROWS_DEFAULT: Final = 20_000
 """Rows in an Arrow batch. Even with the longest values, the body is within the API's limit.
 
 A batch with metadata has half as many.
@@ -109,7 +109,9 @@ class IdCheck:
             warnings.warn(f"The {found} {FRAGILE_ID_ADVICE} allow_float_ids=True.", stacklevel=1)
 
 
-def table_batches(source: ArrowTable, ids: IdCheck | None) -> Iterator[Batch]:
+def table_batches(
+    source: ArrowTable, ids: IdCheck | None, arrow_rows: int | None
+) -> Iterator[Batch]:
     """Yield the batches of a table. Raise RejectedError, before the first, if it is unusable."""
     try:
         table = pa.RecordBatchReader.from_stream(source).read_all()
@@ -129,7 +131,8 @@ def table_batches(source: ArrowTable, ids: IdCheck | None) -> Iterator[Batch]:
                 f"it has amount_minor and more than {ARROW_METADATA_COLUMNS_MAX} metadata columns."
                 " Use a decimal amount instead, or split the table"
             )
-        size = ARROW_TRANSFERS_MAX // 2 if key_count else ARROW_TRANSFERS_MAX
+        default_rows = ARROW_ROWS_DEFAULT // 2 if key_count else ARROW_ROWS_DEFAULT
+        size = arrow_rows or default_rows
         for start in range(0, len(table), size):
             yield ArrowBatch(table.slice(start, size))
         return
