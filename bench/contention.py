@@ -5,6 +5,7 @@ Each case gets a fresh wallet of four partitions, whose accounts have no overdra
   well funded   payers and payees are uniformly random, and no account can run short
   hot, short    ten accounts take part in 63 % of the payments, and every account starts with
                 the least money with which all payments succeed in their order
+  hot, funded   the same, but the ten hot accounts can't run short
 
 Arrow batches of 100,000 are sent one at a time, because concurrent batches have no order. Pending
 transfers are retried, and that time counts. Exits with 0 if no transfer was rejected, and every
@@ -15,6 +16,7 @@ import math
 import sys
 import tempfile
 from dataclasses import asdict
+from enum import StrEnum
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -37,6 +39,14 @@ _PARTITIONS: Final = 4
 _FUNDS_MINOR: Final = 10**9
 
 
+class Case(StrEnum):
+    """Who pays whom, and with what funds."""
+
+    WELL_FUNDED = "well funded"
+    HOT_SHORT = "hot, short"
+    HOT_FUNDED = "hot, funded"
+
+
 def main() -> int:
     take_no_arguments(__doc__)
     exit_on_signals()
@@ -52,11 +62,7 @@ def _run(settings: Settings) -> None:
     if settings.transfers < 1 or settings.accounts < HOT_ACCOUNTS + 2:
         raise BenchError(f"BENCH_TRANSFERS must be >= 1, and BENCH_ACCOUNTS >= {HOT_ACCOUNTS + 2}")
     description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
-    costs = [
-        _measure(settings, seed, is_hot=is_hot)
-        for seed in range(settings.rounds)
-        for is_hot in (False, True)
-    ]
+    costs = [_measure(settings, seed, case) for seed in range(settings.rounds) for case in Case]
     summaries = medians(costs)
     print(f"\nCPU microseconds each\n{table(COSTS_HEAD, map(cost_row, summaries))}")
     path = write_document(
@@ -71,15 +77,17 @@ def _run(settings: Settings) -> None:
     print(f"\nNo transfer was rejected, and every balance is right. Written to {path}")
 
 
-def _measure(settings: Settings, seed: int, *, is_hot: bool) -> Cost:
+def _measure(settings: Settings, seed: int, case: Case) -> Cost:
     """Measure one case. Raise BenchError if a transfer is rejected, or a balance is wrong."""
-    case = "hot, short" if is_hot else "well funded"
+    is_hot = case is not Case.WELL_FUNDED
     ids = accounts.account_ids(settings.accounts)
     funds_minor = [_FUNDS_MINOR] * len(ids)
     if is_hot:
         batches = hot_payments(len(ids), BATCH_TRANSFERS, seed)
         batch_count = math.ceil(settings.transfers / BATCH_TRANSFERS)
         funds_minor = least_funds_minor(len(ids), islice(batches, batch_count))
+    if case is Case.HOT_FUNDED:
+        funds_minor[:HOT_ACCOUNTS] = [_FUNDS_MINOR] * HOT_ACCOUNTS
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as folder,
         wallet(Path(folder), _PARTITIONS) as running,

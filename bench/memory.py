@@ -104,7 +104,7 @@ def _attack(phase: str, load: Callable[[], None], running: Running, key: Headers
 
 def _check_peaks(phase: str, running: Running) -> list[str]:
     """Print the peak resident memory of each role since its start."""
-    peaks = {role: max(map(_peak_mib, pids_of(role, running.root_pids[0]))) for role in LIMITS_MIB}
+    peaks = {role: max(map(peak_mib, pids_of(role, running.root_pids[0]))) for role in LIMITS_MIB}
     listed = ", ".join(f"{role} {peak:,}" for role, peak in peaks.items())
     print(f"{phase}: peak MiB so far: {listed}", flush=True)
     return [
@@ -114,7 +114,8 @@ def _check_peaks(phase: str, running: Running) -> list[str]:
     ]
 
 
-def _peak_mib(pid: int) -> int:
+def peak_mib(pid: int) -> int:
+    """Return the most memory that a process has had resident."""
     [kibibytes] = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
     return int(kibibytes) // 1_024
 
