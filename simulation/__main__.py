@@ -14,6 +14,7 @@ from simulation.report import never_reached, report
 from simulation.run import Outcome, run_seed
 
 _TRACES_MAX = 3
+_PROGRESS_EVERY_SEEDS = 10
 
 
 def main() -> int:
@@ -34,7 +35,7 @@ def main() -> int:
 
 
 def run_seeds(seeds: Sequence[int], processes: int) -> list[Outcome]:
-    """Run seeds in a process pool and return their outcomes in seed order."""
+    """Run seeds in a process pool, print the progress, and return their outcomes in seed order."""
     outcomes = []
     context = get_context("spawn")
     # Low priority: other programs may be sensitive to real time, but the simulation is not. A
@@ -45,7 +46,14 @@ def run_seeds(seeds: Sequence[int], processes: int) -> list[Outcome]:
             outcomes.append(outcome)
             if outcome.failure is not None:
                 print(f"seed {outcome.seed}: {outcome.failure.splitlines()[-1]}", flush=True)
+            if len(outcomes) % _PROGRESS_EVERY_SEEDS == 0 or len(outcomes) == len(seeds):
+                _print_progress(outcomes, len(seeds))
     return outcomes
+
+
+def _print_progress(outcomes: Sequence[Outcome], total: int) -> None:
+    failures = sum(outcome.failure is not None for outcome in outcomes)
+    print(f"{len(outcomes)} of {total} seeds done, {failures} failed", flush=True)
 
 
 def _print_failure(outcome: Outcome) -> None:

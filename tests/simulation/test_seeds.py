@@ -78,10 +78,13 @@ def test_a_seed_that_found_a_bug_is_clean(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.nightly
-def test_a_few_seeds_are_clean_and_take_different_courses() -> None:
+def test_a_few_seeds_are_clean_and_take_different_courses(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     outcomes = run_seeds(range(6, 9), processes=1)
     assert [each.failure for each in outcomes if each.failure] == []
     assert len({each.journals for each in outcomes}) == len(outcomes), "seeds differ"
+    assert "3 of 3 seeds done, 0 failed" in capsys.readouterr().out
 
 
 @pytest.mark.slow
