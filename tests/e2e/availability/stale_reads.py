@@ -68,14 +68,15 @@ class Probe:
         self.hosts = hosts
         self._session = session
         self._tasks = tasks
-        self._proxies = [hosts.proxy_url(1), hosts.proxy_url(2)]
-        self.url = self._proxies[1]
+        self._proxies = {"proxy-1": hosts.proxy_url(1), "proxy-2": hosts.proxy_url(2)}
+        self.url = self._proxies["proxy-2"]
         """The proxy that no fault hits."""
         self._reads: set[asyncio.Task[bool]] = set()
         self.completed = Counter[str]()
         """Reads, by the source that had shown the payment."""
         self.stale = Counter[str]()
-        self.failed = 0
+        self.failed = Counter[str]()
+        """Reads, by their proxy and the reason why they failed."""
         self.shops: list[Shop] = []
         self.ballast_account = self.account_in(0, "ballast")
         for number in range(_SHOP_PAIRS):
@@ -117,23 +118,29 @@ class Probe:
         return self._check(source, shop.name, shop.paid_minor)
 
     def _check(self, source: str, shop: str, shown_minor: int) -> list[asyncio.Task[bool]]:
-        urls = [f"{proxy}/wallet/accounts/{shop}" for proxy in self._proxies]
-        reads = [self._tasks.create_task(self._read(source, url, shown_minor)) for url in urls]
+        reads = [
+            self._tasks.create_task(self._read(source, proxy, shop, shown_minor))
+            for proxy in self._proxies
+        ]
         for read in reads:
             self._reads.add(read)
             read.add_done_callback(self._reads.remove)
         return reads
 
-    async def _read(self, source: str, url: str, shown_minor: int) -> bool:
+    async def _read(self, source: str, proxy: str, shop: str, shown_minor: int) -> bool:
         """Read a balance once, and return whether that succeeded."""
+        url = f"{self._proxies[proxy]}/wallet/accounts/{shop}"
         try:
-            async with self._session.get(url, raise_for_status=True) as response:
-                balance_minor = minor((await response.json())["balance"])
-        except (aiohttp.ClientError, TimeoutError):
-            self.failed += 1
+            async with self._session.get(url) as response:
+                body = await response.json()
+        except (aiohttp.ClientError, TimeoutError) as error:
+            self.failed[f"{proxy}: {type(error).__name__}"] += 1
+            return False
+        if not response.ok:
+            self.failed[f"{proxy}: {response.status} {body['code']}"] += 1
             return False
         self.completed[source] += 1
-        if balance_minor < shown_minor:
+        if minor(body["balance"]) < shown_minor:
             self.stale[source] += 1
         return True
 
@@ -270,10 +277,10 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
     )
     await probe.recover()
     probe.completed.clear()
-    probe.failed = 0
+    probe.failed.clear()
     await CASES[case].provoke(probe, reads)
     ended_s = time.monotonic()
-    assert probe.completed, f"no read completed during {case}"
+    assert probe.completed, f"no read completed during {case}: {dict(probe.failed)}"
     sources = SOURCES if probe.hosts.partition_count == 1 else (_REMOTE_201, *SOURCES)
     await probe.recover()
     while probe.completed.keys() != set(sources):  # the feed may resume later than payments do
@@ -281,10 +288,12 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
     counts = [f"{probe.stale[each]} of {probe.completed[each]} after {each}" for each in sources]
     print(
         f"{time.strftime('%H:%M:%S')} {case}: {probe.stale.total()} stale reads of"
-        f" {probe.completed.total()} ({', '.join(counts)}), {probe.failed} failed,"
+        f" {probe.completed.total()} ({', '.join(counts)}), {probe.failed.total()} failed,"
         f" recovered in {time.monotonic() - ended_s:.1f} s",
         flush=True,
     )
+    for reason, failures in probe.failed.most_common():
+        print(f"  {failures} failed at {reason}", flush=True)
     is_fresh = not probe.stale
     probe.stale.clear()
     return is_fresh
