@@ -143,3 +143,31 @@ async def test_customers_leave_room_for_api_keys_in_the_load_balancer(
         assert statuses.count(b"101") == 12
         async with client.put("/wallet/accounts/late", json=USD) as opened:
             assert opened.status == 201
+
+
+async def test_the_load_balancer_has_enough_sockets_for_all_clients_that_it_admits(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    configuration = (REPOSITORY / "deploy" / "entry.cfg").read_text()
+    limits = [int(limit) for limit in re.findall(r"maxconn (\d+)", configuration)]
+    scale = 50
+    smaller = {f"maxconn {limit}": f"maxconn {limit // scale}" for limit in limits}
+    async with balanced(wallet, tmp_path, smaller) as (port, _), AsyncExitStack() as held:
+        for _client in range(min(limits) // scale):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            held.callback(writer.close)
+            for _proxy in range(2):
+                writer.write(head("HEAD /healthz", {}))
+                assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
+
+
+async def test_a_client_cannot_multiply_its_connections_with_http2(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+    empty_settings = bytes.fromhex("000000 04 00 00000000")
+    async with balanced(wallet, tmp_path, {}) as (port, _):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer):
+            writer.write(preface + empty_settings)
+            assert await reader.read(len("HTTP/1.1 4")) in {b"", b"HTTP/1.1 4"}
