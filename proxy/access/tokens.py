@@ -95,13 +95,17 @@ class Tokens:
 
     async def verify(self, token: str) -> Identity:
         """Return the identity in a token. Raise Problem if the token can't be verified."""
+        tried_keys = self.keys
         try:
-            with suppress(jwt.InvalidSignatureError):  # the issuer may have rotated its keys
+            try:
                 return self._verify_with_known_keys(token)
-            await self._refresh()
-            if not self.keys:
-                why = "The keys of the token's issuer can't be loaded. Retry in a few seconds."
-                raise Problem(UNAVAILABLE, why)
+            except jwt.InvalidSignatureError:  # the issuer may have rotated its keys
+                await self._refresh()
+                if not self.keys:
+                    why = "The keys of the token's issuer can't be loaded. Retry in a few seconds."
+                    raise Problem(UNAVAILABLE, why) from None
+                if self.keys is tried_keys:
+                    raise
             return self._verify_with_known_keys(token)
         except (jwt.PyJWTError, RecursionError) as error:  # deep JSON exhausts the stack
             reason = str(error).encode("unicode_escape").decode()  # it may quote the token's header

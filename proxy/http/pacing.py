@@ -52,6 +52,10 @@ class PacedHandler(web.RequestHandler):
             self._parse(data)
         elif self.unparsed:  # a TLS transport may deliver more after it was paused
             self.unparsed += data
+        elif self._is_in_paced_body():  # or small reads on many connections would need no turns
+            self.unparsed = data
+            self._pause_transport_reading()
+            self._schedule_rest()
         elif len(data) <= SLICE_BYTES:
             self._parse(data)
         else:
@@ -108,13 +112,16 @@ class PacedHandler(web.RequestHandler):
             return 0
         return max(self._incoming_length - self._incoming_body.total_bytes, 0)
 
+    def _is_in_paced_body(self) -> bool:
+        """Return whether the next bytes belong to a body that is chunked or discarded."""
+        body = self._incoming_body
+        return body is not None and not self._incoming_length and not body.is_eof()
+
     def _slice_size(self) -> int:
         is_websocket = self._upgraded or self._payload_parser is not None
         if is_websocket:
             return SLICE_BYTES
-        body = self._incoming_body
-        is_in_body = body is not None and not self._incoming_length and not body.is_eof()
-        size_max = _BODY_SLICE_BYTES_MAX if is_in_body else _HEAD_SLICE_BYTES_MAX
+        size_max = _BODY_SLICE_BYTES_MAX if self._is_in_paced_body() else _HEAD_SLICE_BYTES_MAX
         window = self.unparsed[:size_max]
         *lines, rest = window.split(b"\r\n", _SLICE_LINES)
         if len(lines) < _SLICE_LINES:

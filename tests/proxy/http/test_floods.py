@@ -3,18 +3,24 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
+import jwt
 import orjson
 import pytest
 from aiohttp import web
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from bench.loads.floods import CHUNK, FIRST_FRAGMENT, FRAGMENT, PING, PONG, handshake, head
 from proxy.access.authentication import COOKIE, Authenticator
 from proxy.access.identity import Scope
+from proxy.access.tokens import Tokens
 from proxy.http.connection import Connection
 from proxy.http.server import HttpServer
-from tests.proxy.access.issuer import guarded_wallet, key_for
+from proxy.problems import Problem
+from tests.proxy.access.issuer import Issuer, guarded_wallet, key_for
 from tests.proxy.conftest import HttpWallet
 from tests.proxy.http.client_socket import ClientSocket, status_of
 from tests.proxy.world import DEADLINE_S
@@ -104,6 +110,39 @@ async def test_the_body_of_a_rejected_request_takes_turns(wallet: HttpWallet) ->
     connection.data_received(bytes(250_000))
     assert len(connection.unparsed) > 150_000
     connection.connection_lost(None)
+
+
+async def test_chunks_take_turns_even_if_they_arrive_in_small_reads(wallet: HttpWallet) -> None:
+    server = HttpServer(wallet.app)
+    connections = [server() for _ in range(64)]
+    for connection in connections:
+        connection.connection_made(ClientSocket())
+        connection.data_received(CHUNKED)
+        connection.data_received(CHUNK * 30)
+    iterations = 0
+    while any(connection.unparsed for connection in connections):
+        await asyncio.sleep(0)
+        iterations += 1
+    for connection in connections:
+        connection.connection_lost(None)
+    assert iterations >= len(connections) / 8
+
+
+async def test_a_rejected_request_takes_turns_for_its_long_url(wallet: HttpWallet) -> None:
+    parameters = 2_000
+    sent = head("GET /wallet/accounts/ann?" + "a&" * parameters, {})
+    iterations = await iterations_until(wallet, head("GET /healthz", {}), sent, b"HTTP/1.1 400")
+    assert parameters / iterations <= 64
+
+
+async def test_a_forged_token_is_verified_only_once(tmp_path: Path) -> None:
+    issuer = Issuer(tmp_path)
+    tokens = Tokens(issuer.settings(), clock=lambda: 0.0)
+    await tokens.verify(issuer.token())
+    forged = issuer.token(Ed25519PrivateKey.generate())
+    with patch.object(jwt, "decode", wraps=jwt.decode) as decode, pytest.raises(Problem):
+        await tokens.verify(forged)
+    assert decode.call_count == 1
 
 
 @pytest.mark.parametrize("chunk_bytes", [7, 5_000, 100_000])
