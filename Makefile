@@ -293,9 +293,10 @@ aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a l
 
 .PHONY: million
 million: $(DEV)       ## each stage of one group, under its share of a million transfers a second
-	$(BIN)/python -m bench.million
 	$(BIN)/python -m bench.million.check
-	$(BIN)/python -m bench.document
+	$(BIN)/python -m bench.million.sizes
+	@# A missed bound fails the target, but is published too.
+	$(BIN)/python -m bench.million; status=$$?; $(BIN)/python -m bench.document && exit $$status
 
 .PHONY: release-check
 release-check: $(DEV) ## every long check that is due, or the named ones: make release-check CHECKS="seeds soak"

@@ -248,7 +248,7 @@ CHECKS: Final = {
     "million": Check(
         "make million",
         (prerequisites.disk_space,),
-        subject=(*_BATCHES, *_STORAGE, "bench/million*"),
+        subject=(*_BATCHES, *_STORAGE, "bench/million*", "bench/reports/million.py"),
     ),
 }
 

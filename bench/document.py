@@ -31,7 +31,18 @@ from bench.reports.fairness import (
 )
 from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
-from bench.reports.million import STAGES_HEAD, Round, round_of, stage_rows, totals, verdict
+from bench.reports.million import (
+    SIZES_HEAD,
+    STAGES_HEAD,
+    Round,
+    Size,
+    offer_verdict,
+    round_of,
+    size_rows,
+    stage_rows,
+    totals,
+    verdict,
+)
 from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_rows
 from bench.reports.scale import (
     CAPACITY_HEAD,
@@ -166,8 +177,15 @@ def _paired(run: str, summaries: Sequence[Pairs]) -> dict[str, str]:
 
 
 def _million(run: str, summaries: Sequence[Round]) -> dict[str, str]:
-    stages = markdown(STAGES_HEAD, stage_rows(summaries))
-    return {"million": f"{run}\n\n{stages}\n\n{verdict(summaries)}\n\n{totals(summaries)}"}
+    plan = summaries[0].plan
+    rounds = [each for each in summaries if each.plan == plan]
+    offers = [offer_verdict(each, rounds) for each in summaries if each.plan != plan]
+    stages = markdown(STAGES_HEAD, stage_rows(rounds))
+    return {"million": "\n\n".join([run, stages, verdict(rounds), *offers, totals(rounds)])}
+
+
+def _sizes(run: str, summaries: Sequence[Size]) -> dict[str, str]:
+    return {"sizes": f"{run}\n\n{markdown(SIZES_HEAD, size_rows(summaries))}"}
 
 
 def _scale(run: str, summaries: Sequence[Step]) -> dict[str, str]:
@@ -251,6 +269,7 @@ KINDS: Final = {
     "sharding": Kind(Cost, _sharding, {}),
     "paired": Kind(Pairs, _paired, {}),
     "million": Kind(round_of, _million, {}),
+    "sizes": Kind(Size, _sizes, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
     "history": Kind(dict, _history, {}),

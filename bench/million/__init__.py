@@ -4,7 +4,9 @@
 - `group`: the group's real processes, on real NATS servers
 - `peers`: the other groups and the proxies, which the benchmark plays
 - `pace`: sends a stage its share on a schedule, and then as much as it takes
+- `progress`: computes a stage's limit, backlog and latency
 - `stages`: measures those of `writer`, `followers`, `backup`, `proxy` and `route` in turn
+- `sizes`: the writer's limit and the latencies, by the size of a request
 - `check`: compares the played peers with real ones
 - `whole`: a whole wallet, for a machine that has the cores
 """

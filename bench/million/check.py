@@ -45,7 +45,10 @@ _REPEATS: Final = "repeats"
 
 
 def main() -> int:
-    plan, settings = plan_of(parser(__doc__).parse_args())
+    options = parser(__doc__)
+    # Half the wallet already overloads two cores. A partition's part of a request is as large.
+    options.set_defaults(groups=Plan().groups // 2, rows=Plan().rows // 2)
+    plan, settings = plan_of(options.parse_args())
     return run(_compare(plan, settings.folder))
 
 

@@ -13,6 +13,7 @@ from bench.million.group import STORE_SUBJECT, Group, new_group
 from bench.million.load import CALLER, OVERDRAFT_MINOR, PARTITION, Load
 from bench.million.pace import Feed, Gauge, measure, until
 from bench.million.peers import poll_status, renew_leases
+from bench.million.progress import snapshot_rate
 from bench.million.writer import Journal
 from bench.reports.million import Stage
 from bench.rig.cluster import REPLICAS
@@ -44,7 +45,9 @@ class _Leader:
         self._subject = subject or subjects.journal_subject(PARTITION)
         self._journal = journal
         self.stream_sequence = 0
-        self.feed = Feed(self.send, len(journal.by_request))
+
+    def feed(self, scheduled_count: int) -> Feed:
+        return Feed(self.send, scheduled_count, len(self._journal.by_request))
 
     async def open_accounts(self) -> None:
         await self._append(self._journal.openings)
@@ -69,7 +72,7 @@ async def measure_replicas(load: Load, folder: Path | None, journal: Journal) ->
         leader = _Leader(await group.wallet(), journal)
         await leader.open_accounts()
         stored = Gauge(leader.in_requests(lambda: leader.stream_sequence))
-        return await measure(group, leader.feed, {"journal": stored})
+        return await measure(group, leader.feed(load.brief_count), {"journal": stored})
 
 
 async def measure_standby(load: Load, folder: Path | None, journal: Journal) -> list[Stage]:
@@ -90,7 +93,8 @@ async def measure_standby(load: Load, folder: Path | None, journal: Journal) -> 
             return mark.stream_sequence
 
         group.reserve_core("writer")
-        return await measure(group, leader.feed, {"standby": Gauge(leader.in_requests(replayed))})
+        gauge = Gauge(leader.in_requests(replayed))
+        return await measure(group, leader.feed(load.brief_count), {"standby": gauge})
 
 
 async def measure_reader(
@@ -117,7 +121,8 @@ async def measure_reader(
 
         group.reserve_core("reader")
         completed = Gauge(lambda: proxies.completed_count)
-        stages = await measure(group, Feed(send, load.request_count), {"reader": completed})
+        feed = Feed(send, load.scheduled_count, load.request_count)
+        stages = await measure(group, feed, {"reader": completed})
         await _check_balances(group, load, proxies)
         return stages, proxies.result_count / load.request_count
 
@@ -187,9 +192,11 @@ async def measure_backup(
         await backup.start()
         gauges = {
             "copier": Gauge(leader.in_requests(backup.cut_sequence)),
-            "snapshots": Gauge(leader.in_requests(backup.snapshot_sequence), backup.is_caught_up),
+            "snapshots": Gauge(
+                leader.in_requests(backup.snapshot_sequence), backup.is_caught_up, snapshot_rate
+            ),
         }
-        copier, snapshots = await measure(group, leader.feed, gauges)
+        copier, snapshots = await measure(group, leader.feed(load.scheduled_count), gauges)
         inventory = await asyncio.to_thread(backup.measure_inventory)
         stored_bytes = copier.own("disk_bytes") + backup.snapshot_bytes() / load.seconds
         return [copier, snapshots, inventory], stored_bytes

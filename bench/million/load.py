@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
+from math import ceil
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -66,10 +67,13 @@ class Share(NamedTuple):
 class Load:
     """A repeatable sequence of requests."""
 
-    def __init__(self, plan: Plan, request_count: int) -> None:
+    def __init__(self, plan: Plan, scheduled_count: int, full_speed_count: int = 0) -> None:
+        """The first requests follow a schedule at the plan's rate. The others show a limit."""
         self.plan = plan
-        self.request_count = request_count
-        self.seconds = request_count * plan.rows / plan.rate
+        self.scheduled_count = scheduled_count
+        self.full_speed_count = full_speed_count
+        self.request_count = scheduled_count + full_speed_count
+        self.seconds = self.request_count * plan.rows / plan.rate
         """How long they take at the plan's rate."""
         self._rng = np.random.default_rng(0)
         self.account_ids = self._random_ids(plan.accounts)
@@ -77,6 +81,14 @@ class Load:
         """Per account."""
         self.own_accounts = np.flatnonzero(self.partitions == PARTITION)
         self.peers = [each for each in range(plan.groups) if each != PARTITION]
+
+    @property
+    def brief_count(self) -> int:
+        """How many follow the schedule in a stage whose backlog has no bound, but must not grow.
+
+        Its limit tells that more exactly. So if there is one, it goes to full speed sooner.
+        """
+        return ceil(self.scheduled_count / 3) if self.full_speed_count else self.scheduled_count
 
     def request(self, number: int) -> Request:
         plan = self.plan

@@ -1,10 +1,14 @@
 """An authenticating proxy that gets whole Arrow requests. The benchmark plays all partitions."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from io import BytesIO
 from math import ceil
 from pathlib import Path
+from statistics import median
+from time import monotonic
 from typing import Final
 
 import aiohttp
@@ -21,6 +25,7 @@ from bench.rig.processes import free_port
 from bench.rig.wallet import run_ewallet
 from bench.settings import BenchError
 from contracts import subjects
+from contracts.limits import ARROW_TRANSFERS_MAX
 from contracts.messages import status
 from contracts.messages.batches import COMPLETED, SENT, TransferBatch
 from contracts.messages.frames import (
@@ -45,6 +50,7 @@ from ewallet.nats.permissions import Role
 from infra.broker.nats.wire import Client, Message
 
 _IN_PROGRESS_MAX: Final = 2
+_TIMED_REQUESTS: Final = 3
 
 
 class Platform:
@@ -61,7 +67,13 @@ class Platform:
         create = ["keys", "create", CALLER.name, "--scope=transfer", "--scope=every-account"]
         output = await asyncio.to_thread(run_ewallet, *create, **group.settings(Role.WRITER))
         self._key = output.split()[0]
-        await group.start("proxy", Role.PROXY, EWALLET_HTTP_PORT=str(self._port))
+        rows_max = max(group.plan.rows, ARROW_TRANSFERS_MAX)
+        await group.start(
+            "proxy",
+            Role.PROXY,
+            EWALLET_HTTP_PORT=str(self._port),
+            EWALLET_ARROW_TRANSFERS=str(rows_max),
+        )
 
     async def pay(self, body: bytes) -> None:
         """Send an Arrow request. Raise BenchError unless all its transfers complete."""
@@ -84,28 +96,46 @@ class Platform:
 async def measure_proxy(load: Load, folder: Path | None, results_per_batch: float) -> list[Stage]:
     """Measure one of as many proxies as there are groups. A real reader sent so many results."""
     plan = load.plan
-    count = 2 * ceil(load.request_count / 2 / plan.groups)
+    scheduled_count = ceil(load.scheduled_count / plan.groups)
+    count = scheduled_count + ceil(load.full_speed_count / plan.groups)
     bodies = [load.arrow_body(number) for number in range(count)]
-    async with new_group(plan, folder) as group:
-        await group.wallet()
-        requesters = await group.client(REQUESTERS)
-        partitions = _Partitions(requesters, plan.groups, ceil(results_per_batch))
-        await partitions.listen(await group.client(WALLET))
-        platform = Platform(group)
-        await platform.start_proxy()
-        poll_status(group, requesters, "proxy", plan.groups - 1)
+    async with new_group(plan, folder) as group, _proxy(group, results_per_batch) as platform:
 
         async def send(number: int) -> None:
             earlier = number - _IN_PROGRESS_MAX
             await until(group, lambda: platform.completed_count > earlier, "the proxy")
             group.spawn(platform.pay(bodies[number]))
 
-        group.reserve_core("proxy")
-        feed = Feed(send, count, requests_per_item=plan.groups)
-        stages = await measure(group, feed, {"proxy": Gauge(lambda: platform.completed_count)})
-    if partitions.transfer_count < count * plan.rows:
+        feed = Feed(send, scheduled_count, count, requests_per_item=plan.groups)
+        return await measure(group, feed, {"proxy": Gauge(lambda: platform.completed_count)})
+
+
+async def time_proxy(load: Load, folder: Path | None, results_per_batch: float) -> float:
+    """Return the median seconds that a request takes, if the proxy has no other."""
+    times_s = []
+    async with new_group(load.plan, folder) as group, _proxy(group, results_per_batch) as platform:
+        for body in map(load.arrow_body, range(_TIMED_REQUESTS)):
+            began_s = monotonic()
+            await platform.pay(body)
+            times_s.append(monotonic() - began_s)
+    return median(times_s)
+
+
+@asynccontextmanager
+async def _proxy(group: Group, results_per_batch: float) -> AsyncIterator[Platform]:
+    """Start a proxy on a core of its own, among played partitions, and yield its client."""
+    plan = group.plan
+    await group.wallet()
+    requesters = await group.client(REQUESTERS)
+    partitions = _Partitions(requesters, plan.groups, ceil(results_per_batch))
+    await partitions.listen(await group.client(WALLET))
+    platform = Platform(group)
+    await platform.start_proxy()
+    poll_status(group, requesters, "proxy", plan.groups - 1)
+    group.reserve_core("proxy")
+    yield platform
+    if partitions.transfer_count < platform.completed_count * plan.rows:
         raise BenchError("the proxy has reported transfers that it never sent")
-    return stages
 
 
 class _Partitions:

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from bench.million.group import Group, new_group
+from bench.million.load import Load
 from bench.million.pace import Feed, Gauge, measure, until
-from bench.reports.million import Plan, Stage, Traffic
+from bench.reports.million import Stage, Traffic
 from bench.rig.cluster import REPLICAS, Server
 from bench.settings import BenchError
 from ewallet.nats.accounts import WALLET
@@ -27,10 +28,9 @@ _IN_FLIGHT_BYTES_MAX: Final = 8 * 2**20
 _CHUNK_BYTES: Final = 2**20
 
 
-async def measure_route(
-    plan: Plan, folder: Path | None, request_count: int, traffic: Traffic
-) -> list[Stage]:
+async def measure_route(load: Load, folder: Path | None, traffic: Traffic) -> list[Stage]:
     """`traffic` is what the route must carry each second."""
+    plan = load.plan
     payload = os.urandom(ceil(traffic.byte_count / traffic.message_count))
     per_request = ceil(traffic.message_count * plan.rows / plan.rate)
     published = b"PUB %s %d\r\n%s\r\n" % (_SUBJECT.encode(), len(payload), payload)
@@ -67,7 +67,9 @@ async def measure_route(
             await until(group, lambda: _knows_subscriber(first), "the subscription")
             group.spawn(receive())
             received = Gauge(lambda: received_bytes // (per_request * delivered_bytes))
-            return await measure(group, Feed(send, request_count), {"route": received})
+            # A route has no periodic work, so half the requests are enough to show its limit.
+            feed = Feed(send, load.brief_count, load.brief_count + load.full_speed_count // 2)
+            return await measure(group, feed, {"route": received})
 
 
 def _log_in(group: Group, server: Server) -> socket.socket:

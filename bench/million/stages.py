@@ -1,5 +1,6 @@
 """The order of the stages: later ones are fed with what earlier ones have produced."""
 
+import gc
 from itertools import chain
 from pathlib import Path
 
@@ -8,7 +9,15 @@ from bench.million.load import Load
 from bench.million.proxy import measure_proxy
 from bench.million.route import measure_route
 from bench.million.writer import measure_writer, time_appends
-from bench.reports.million import Round, Stage, stage_rows
+from bench.reports.million import Plan, Round, Stage, stage_rows
+
+
+def prepared(plan: Plan, scheduled_count: int, full_speed_count: int = 0) -> Load:
+    """Return a load whose messages are encoded."""
+    load = Load(plan, scheduled_count, full_speed_count)
+    print(f"Prepared {len(load.shares)} requests of {plan.rows:,}", flush=True)
+    gc.freeze()  # a collection would stall the played peers
+    return load
 
 
 async def measure_round(load: Load, folder: Path | None, *, is_writer_only: bool = False) -> Round:
@@ -19,8 +28,9 @@ async def measure_round(load: Load, folder: Path | None, *, is_writer_only: bool
     def add(stages: list[Stage]) -> None:
         by_name = {stage.name: stage for stage in stages}
         measured.stages |= by_name
-        for title, limit, _, backlog, *_ in stage_rows([Round(plan, by_name)]):
-            print(f"  {title}: limit {limit or '-'}, backlog {backlog or '-'}", flush=True)
+        for title, limit, _, backlog, worst, _ in stage_rows([Round(plan, by_name)]):
+            lag = f", backlog {backlog}, at most {worst}" if backlog else ""
+            print(f"  {title}: limit {limit or '-'}{lag}", flush=True)
 
     append_time = await time_appends(load, folder)
     measured.append_s = append_time.of(load.shares[0].batch_frame)
@@ -28,9 +38,10 @@ async def measure_round(load: Load, folder: Path | None, *, is_writer_only: bool
     add(stages)
     if is_writer_only:
         return measured
-    scheduled = list(chain.from_iterable(journal.by_request[: load.request_count // 2]))
-    measured.frames = len(scheduled) / (load.seconds / 2)
-    measured.journal_bytes = sum(map(len, scheduled)) / (load.seconds / 2)
+    scheduled = list(chain.from_iterable(journal.by_request[: load.scheduled_count]))
+    schedule_s = load.scheduled_count * plan.rows / plan.rate
+    measured.frames = len(scheduled) / schedule_s
+    measured.journal_bytes = sum(map(len, scheduled)) / schedule_s
     measured.http_bytes = len(load.arrow_body(0)) * plan.rate / plan.rows / plan.groups
 
     add(await followers.measure_replicas(load, folder, journal))
@@ -40,5 +51,5 @@ async def measure_round(load: Load, folder: Path | None, *, is_writer_only: bool
     stages, measured.backup_bytes = await followers.measure_backup(load, folder, journal)
     add(stages)
     add(await measure_proxy(load, folder, results_per_batch))
-    add(await measure_route(plan, folder, load.request_count, measured.route_traffic()))
+    add(await measure_route(load, folder, measured.route_traffic()))
     return measured

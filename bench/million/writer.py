@@ -22,6 +22,7 @@ from bench.million.group import DIVERTED_SUBJECT, STORE_SUBJECT, Group, new_grou
 from bench.million.load import PARTITION, Load
 from bench.million.pace import Feed, Gauge, measure, until
 from bench.million.peers import Peers, open_accounts, poll_status, renew_leases, send_later
+from bench.million.progress import truncation_rate
 from bench.reports.million import Stage
 from bench.rig.cluster import REPLICAS
 from bench.settings import BenchError
@@ -32,9 +33,9 @@ from ewallet.nats.permissions import Role
 from infra.broker.nats.appends import EXPECTED_LAST_SEQUENCE, NOTE
 from infra.broker.nats.wire import Client, Message
 
-_IN_PROGRESS_S: Final = 1.0
-"""The writer has at most this much of its share in progress. Beyond it, proxies would resend."""
-_TRUNCATION_POLL_S: Final = 0.25
+_IN_PROGRESS_TRANSFERS: Final = 1_000_000
+"""The writer has its share of these in progress, or of a second's transfers if they are more."""
+_TRUNCATION_POLL_S: Final = 0.1
 _TIMED_REQUESTS: Final = 100
 _SETTLEMENT_BYTES: Final = 1_000
 
@@ -92,7 +93,7 @@ async def measure_writer(
         broker = await group.wallet()
         peers, journal = await start_writer(group, load, append_time, is_redundant=True)
         await start_backup(group, copiers=1, own_copier=0, EWALLET_BACKUP_SNAPSHOTS="0")
-        in_progress_max = max(_IN_PROGRESS_S * plan.rate / plan.rows, 2)
+        in_progress_max = max(max(_IN_PROGRESS_TRANSFERS, plan.rate) / plan.rows, 2)
 
         async def send(number: int) -> None:
             await until(group, lambda: number - peers.finished() < in_progress_max, "the writer")
@@ -110,10 +111,15 @@ async def measure_writer(
         group.reserve_core("writer")
         gauges = {
             "writer": Gauge(peers.finished),
-            "truncation": Gauge(lambda: journal.requests_until(oldest_sequence), lambda: True),
+            "truncation": Gauge(
+                lambda: journal.requests_until(oldest_sequence),
+                is_done=lambda: True,
+                rate=truncation_rate,
+            ),
         }
-        writer, truncation = await measure(group, Feed(send, load.request_count), gauges)
-    return [writer, replace(truncation, limit=None, usage={})], journal
+        feed = Feed(send, load.scheduled_count, load.request_count)
+        writer, truncation = await measure(group, feed, gauges)
+    return [writer, replace(truncation, usage={})], journal
 
 
 async def start_writer(

@@ -1,6 +1,6 @@
 """The limit of each stage of one group, and what all groups add up to."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
 from statistics import median
 from typing import Any, Final, NamedTuple
@@ -8,11 +8,16 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import Struct
 
+from bench.settings import BenchError
 from contracts.limits import RESEND_AFTER_MS
+from writer.service.archiver import PAUSE_S
 
 STAGES_HEAD: Final = ("stage", "limit", "all rounds", "backlog, s", "at most", "cores")
+SIZES_HEAD: Final = ("rows in a request", "writer's limit", "in the proxy, s", "at a writer, s")
 READERS: Final = 2
 """In each group."""
+_MARGIN: Final = 1.5
+"""Each stage's limit must be this many times the rate, so that a slower machine carries it too."""
 _REPLICAS: Final = 3
 _ROUTE_SHARE: Final = 1 / 9
 """Of the clients' traffic. Two thirds have their other end on another of the three servers, and are
@@ -24,6 +29,8 @@ _GROWTH_S_MAX: Final = 0.5
 _RESEND_S: Final = RESEND_AFTER_MS / 1_000
 """After this long, real proxies and peers would add to the load. The played ones never resend."""
 _CUT_AGE_S_MAX: Final = 3
+_TRUNCATION_S_MAX: Final = 5 + 2 * PAUSE_S
+"""NATS retains about 5 s. A part may wait a pause to be noticed, and another for a snapshot."""
 _READS_PER_PART: Final = 6
 """By the copier, the inventory and both snapshot processes, and twice for its truncation."""
 _DAY_S: Final = 86_400
@@ -36,12 +43,14 @@ class _Kind(NamedTuple):
     per_group: int
     """How many a group has. It is 0 for what other stages include."""
     backlog_s_max: float = inf
+    has_long_cycle: bool = False
+    """Whether its backlog rises and falls too slowly for `Backlog.grows`, so its limit decides."""
 
 
 _KINDS: Final = {
     "proxy": _Kind("proxy, with an API key", "proxy", 1),
     "writer": _Kind("writer", "writer", 1, _RESEND_S),
-    "truncation": _Kind("its truncation", "", 0),
+    "truncation": _Kind("its truncation", "", 0, _TRUNCATION_S_MAX, has_long_cycle=True),
     "standby": _Kind("standby", "writer", 1),
     "reader": _Kind("reader", "reader", READERS, _RESEND_S),
     "copier": _Kind("copier, until the cut", "copier", 1, _CUT_AGE_S_MAX),
@@ -55,8 +64,8 @@ _KINDS: Final = {
 class Plan(Struct, frozen=True):
     """A whole wallet and its load. Each group has one partition and one proxy."""
 
-    groups: int = 32
-    rows: int = 100_000
+    groups: int = 64
+    rows: int = 200_000
     """Transfers in a request."""
     rate: int = 1_000_000
     """Transfers a second."""
@@ -84,16 +93,30 @@ class Stage(Struct, frozen=True):
 
     name: str
     limit: float | None
-    """The wallet's transfers a second that saturate this stage. None if it is part of another."""
+    """The wallet's transfers a second that saturate this stage. None if it was not measured."""
     backlog: Backlog | None
     """None for periodic work."""
     usage: dict[str, float]
     """Per second of the schedule, each role's "cpu_us", "disk_bytes", "nats_bytes" and
     "nats_messages", as in "writer cpu_us". A counter that stood still is missing.
     """
+    latency_s: float | None = None
+    """The median time that it took for a request of the schedule."""
 
     def own(self, counter: str) -> float:
         return self.usage.get(f"{_KINDS[self.name].role} {counter}", 0)
+
+
+class Size(Struct, frozen=True):
+    """One measurement with requests of so many rows."""
+
+    rows: int
+    writer_limit: float
+    """The wallet's transfers a second."""
+    proxy_s: float
+    """A request's latency, with played partitions."""
+    writer_s: float
+    """From sending a partition's part, until all its debits and credits are settled."""
 
 
 class Traffic(NamedTuple):
@@ -152,13 +175,13 @@ def round_of(**summary: Any) -> Round:
 
 
 def stage_rows(rounds: Sequence[Round]) -> Iterator[tuple[str, ...]]:
-    """Yield the texts under STAGES_HEAD: medians, with limits in millions a second."""
+    """Yield the texts under STAGES_HEAD: medians, except for the worst backlog of any round."""
     for name, kind in _KINDS.items():
         stages = [each.stages[name] for each in rounds if name in each.stages]
         if not stages:
             continue
         limits = _limits(stages)
-        backlog = _median_backlog(stages)
+        backlog = _overall_backlog(stages)
         cores = median(stage.own("cpu_us") for stage in stages) / 1e6
         yield (
             kind.title,
@@ -170,29 +193,64 @@ def stage_rows(rounds: Sequence[Round]) -> Iterator[tuple[str, ...]]:
         )
 
 
+def size_rows(sizes: Sequence[Size]) -> Iterator[tuple[str, ...]]:
+    """Yield the texts under SIZES_HEAD: medians, with limits in millions a second."""
+    for rows in sorted({each.rows for each in sizes}):
+        rounds = [each for each in sizes if each.rows == rows]
+        yield (
+            f"{rows:,}",
+            _millions(median(each.writer_limit for each in rounds)),
+            f"{median(each.proxy_s for each in rounds):.1f}",
+            f"{median(each.writer_s for each in rounds):.1f}",
+        )
+
+
 def verdict(rounds: Sequence[Round]) -> str:
-    """Say whether every stage carried its share in the median, or else name those that didn't."""
+    """Say whether every stage carried its share with the margin, or else name those that didn't."""
     plan = rounds[0].plan
-    limits = {}
-    failures = []
-    for name in rounds[0].stages:
-        stages = [each.stages[name] for each in rounds]
-        limits[name] = median(_limits(stages) or [inf])
-        backlog = _median_backlog(stages)
-        if limits[name] < plan.rate:
-            failures.append(f"the {name} stage stops at {_millions(limits[name])} million")
-        elif backlog and backlog.grows:
-            failures.append(f"the backlog of the {name} stage grows")
-        elif backlog and backlog.worst_s > _KINDS[name].backlog_s_max:
-            failures.append(f"the {name} stage lags by up to {backlog.worst_s:.1f} s")
+    limits = _median_limits(rounds)
     load = f"{plan.rate:,} transfers a second, in requests of {plan.rows:,}"
-    if failures:
-        return f"**{plan.groups} groups don't carry {load}:** {', and '.join(failures)}."
+    if misses := _misses(rounds, limits, plan.rate):
+        return f"**{plan.groups} groups don't carry {load}:** {misses}."
+    carried = f"With {plan.groups} groups, each stage carried its share of {load}"
+    if misses := _misses(rounds, limits, _MARGIN * plan.rate):
+        return f"**{carried}, but not with a margin of {_MARGIN} times:** {misses}."
     slowest = min(limits, key=limits.__getitem__)
     return (
-        f"**With {plan.groups} groups, each stage carried its share of {load}.** The lowest limit"
-        f" is that of the {slowest}, at {_millions(limits[slowest])} million."
+        f"**{carried}.** The lowest limit is that of the {slowest}, at"
+        f" {_millions(limits[slowest])} million."
     )
+
+
+def require_bounds(rounds: Sequence[Round]) -> None:
+    """Raise BenchError if a median limit lacks the margin, or any round's backlog is too long."""
+    if misses := _misses(rounds, _median_limits(rounds), _MARGIN * rounds[0].plan.rate):
+        raise BenchError(f"a bound was missed: {misses}")
+
+
+def offer_verdict(offered: Round, rounds: Sequence[Round]) -> str:
+    """Say which stages carried a higher rate. Their limits in `rounds` must reach it too."""
+    rate = offered.plan.rate
+    offer = f"**Offered {rate:,} a second in one round,**"
+    if misses := _misses([offered], _median_limits(rounds), rate):
+        return f"{offer} {misses}. Any other stage carried its share."
+    return f"{offer} each stage carried its share."
+
+
+def _misses(rounds: Sequence[Round], limits: Mapping[str, float], limit_min: float) -> str:
+    """Describe each stage that misses a bound. The text is empty if none does."""
+    misses = []
+    for name, limit in limits.items():
+        kind = _KINDS[name]
+        backlogs = _backlogs([each.stages[name] for each in rounds])
+        worst_s = max((each.worst_s for each in backlogs), default=0)
+        if limit < limit_min:
+            misses.append(f"the {name} stage stops at {_millions(limit)} million")
+        elif not kind.has_long_cycle and any(each.grows for each in backlogs):
+            misses.append(f"the backlog of the {name} stage grows")
+        elif worst_s > kind.backlog_s_max or worst_s == inf:
+            misses.append(f"the {name} stage lags by up to {worst_s:.1f} s")
+    return ", and ".join(misses)
 
 
 def totals(rounds: Sequence[Round]) -> str:
@@ -206,6 +264,7 @@ def totals(rounds: Sequence[Round]) -> str:
     frames = groups * typical(lambda each: each.frames)
     append_ms = 1_000 * typical(lambda each: each.append_s)
     cores = typical(lambda each: each.services("cpu_us")) / 1e6
+    joining = typical(lambda each: each.stages["copier"].usage.get("backup cpu_us", 0)) / 1e6
     http = groups * typical(lambda each: each.http_bytes)
     bucket = groups * typical(lambda each: each.backup_bytes)
     disks = typical(lambda each: each.services("disk_bytes")) - bucket
@@ -216,6 +275,8 @@ def totals(rounds: Sequence[Round]) -> str:
     nats_network = (clients + 2 * routed) / _REPLICAS  # a routed byte passes two servers
     return (
         f"The writer waited at least {append_ms:.0f} ms for a batch's append."
+        f" The backup service took {joining:.2f} cores to join the tips of {groups} copiers, of"
+        " which one was busy."
         " **These totals are computed:**\n\n"
         f"- **The services** keep {cores:.0f} cores busy, receive {_megabytes(http)} of HTTP, and"
         f" write {_megabytes(disks)} to their disks.\n"
@@ -228,9 +289,25 @@ def totals(rounds: Sequence[Round]) -> str:
     )
 
 
-def _median_backlog(stages: Sequence[Stage]) -> Backlog | None:
-    backlogs = [msgspec.structs.astuple(stage.backlog) for stage in stages if stage.backlog]
-    return Backlog(*map(median, zip(*backlogs, strict=True))) if backlogs else None
+def _overall_backlog(stages: Sequence[Stage]) -> Backlog | None:
+    backlogs = _backlogs(stages)
+    if not backlogs:
+        return None
+    return Backlog(
+        middle_s=median(each.middle_s for each in backlogs),
+        last_s=median(each.last_s for each in backlogs),
+        worst_s=max(each.worst_s for each in backlogs),
+    )
+
+
+def _backlogs(stages: Sequence[Stage]) -> list[Backlog]:
+    return [stage.backlog for stage in stages if stage.backlog]
+
+
+def _median_limits(rounds: Sequence[Round]) -> dict[str, float]:
+    return {
+        name: median(_limits([each.stages[name] for each in rounds])) for name in rounds[0].stages
+    }
 
 
 def _limits(stages: Sequence[Stage]) -> list[float]:

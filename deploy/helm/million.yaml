@@ -1,38 +1,40 @@
-# A layout for a peak of a million transfers a second, in Arrow requests of 100,000. It has never
+# A layout for a peak of a million transfers a second, in Arrow requests of 200,000. It has never
 # been installed: read "A million transfers a second" in docs/benchmarks.md first.
 #
 #   helm install wallet deploy/helm/ewallet --values deploy/helm/million.yaml --values wallet.yaml
 #
-# Your wallet.yaml names the image and the bucket. Label twelve hosts in one zone:
+# Your wallet.yaml names the image and the bucket. Label fifteen hosts in one zone:
 #
 #   hosts  label                  cores  memory   local NVMe  network
 #   3      ewallet/pool=nats      16     32 GiB   1 TB        25 Gbit/s
-#   9      ewallet/pool=services  16     128 GiB  2 TB        10 Gbit/s
+#   12     ewallet/pool=services  16     128 GiB  2 TB        10 Gbit/s
 #
 # Volumes and memory are computed for 4 million accounts and 3.6 billion batched transfers: one hour
 # at that rate. History is never deleted, so multiply the services' sizes for more.
 
-partitions: 32
+partitions: 64
 
 proxy:
-  replicas: 32 # each admits two Arrow requests of a client at a time, so spread the connections
+  replicas: 64 # each admits two Arrow requests of a client at a time, so spread the connections
+  extraEnv:
+    - {name: EWALLET_ARROW_TRANSFERS, value: "200000"}
   resources:
-    requests: {cpu: 300m, memory: 1Gi}
-    limits: {memory: 1Gi}
+    requests: {cpu: 300m, memory: 2Gi}
+    limits: {memory: 2Gi}
   nodeSelector: &services {ewallet/pool: services}
 
 writer:
-  storage: {size: 30Gi}
+  storage: {size: 15Gi}
   resources:
-    requests: {cpu: 750m, memory: 2Gi}
-    limits: {memory: 2Gi}
+    requests: {cpu: 600m, memory: 1536Mi}
+    limits: {memory: 1536Mi}
   nodeSelector: *services
 
 reader:
-  storage: {size: 80Gi}
+  storage: {size: 40Gi}
   resources:
-    requests: {cpu: 400m, memory: 3Gi}
-    limits: {memory: 3Gi}
+    requests: {cpu: 250m, memory: 2Gi}
+    limits: {memory: 2Gi}
   nodeSelector: *services
 
 backup:
@@ -40,17 +42,17 @@ backup:
   nodeSelector: *services
 
 copier:
-  storage: {size: 110Gi}
+  storage: {size: 55Gi}
   resources:
-    requests: {cpu: 900m, memory: 5Gi}
-    limits: {memory: 5Gi}
+    requests: {cpu: 600m, memory: 4Gi}
+    limits: {memory: 4Gi}
 
 nats:
   storage: {size: 900Gi} # at the peak, this lasts through 40 minutes without a backup
   resources:
-    requests: {cpu: 14, memory: 24Gi}
-    limits: {memory: 24Gi}
-  goMemLimit: 20GiB # at the peak, all queues are at their limit: 4 GiB together
+    requests: {cpu: 14, memory: 28Gi}
+    limits: {memory: 28Gi}
+  goMemLimit: 24GiB # at the peak, all queues are at their limit: 8 GiB together
   nodeSelector: {ewallet/pool: nats}
 
 groups:
@@ -86,3 +88,35 @@ groups:
   - {name: g29, serves: "29"}
   - {name: g30, serves: "30"}
   - {name: g31, serves: "31"}
+  - {name: g32, serves: "32"}
+  - {name: g33, serves: "33"}
+  - {name: g34, serves: "34"}
+  - {name: g35, serves: "35"}
+  - {name: g36, serves: "36"}
+  - {name: g37, serves: "37"}
+  - {name: g38, serves: "38"}
+  - {name: g39, serves: "39"}
+  - {name: g40, serves: "40"}
+  - {name: g41, serves: "41"}
+  - {name: g42, serves: "42"}
+  - {name: g43, serves: "43"}
+  - {name: g44, serves: "44"}
+  - {name: g45, serves: "45"}
+  - {name: g46, serves: "46"}
+  - {name: g47, serves: "47"}
+  - {name: g48, serves: "48"}
+  - {name: g49, serves: "49"}
+  - {name: g50, serves: "50"}
+  - {name: g51, serves: "51"}
+  - {name: g52, serves: "52"}
+  - {name: g53, serves: "53"}
+  - {name: g54, serves: "54"}
+  - {name: g55, serves: "55"}
+  - {name: g56, serves: "56"}
+  - {name: g57, serves: "57"}
+  - {name: g58, serves: "58"}
+  - {name: g59, serves: "59"}
+  - {name: g60, serves: "60"}
+  - {name: g61, serves: "61"}
+  - {name: g62, serves: "62"}
+  - {name: g63, serves: "63"}
