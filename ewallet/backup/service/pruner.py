@@ -1,5 +1,9 @@
 """Deletes a timeline's superseded cuts and their tails, and moves its bookmark past them."""
 
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
 from contracts.versions import HAS_BOOKMARKS
 from ewallet.history.stored_cuts import Cut
 from infra.backup.archive import in_archive_thread
@@ -13,6 +17,12 @@ from infra.backup.timeline import (
     tail_name,
     tail_names,
 )
+from infra.storage.daemon_threads import DaemonThreads
+
+_CONCURRENT_DELETIONS: Final = 8
+"""Each copier stores a tail a second. At 30 ms a deletion, this is enough for about 250."""
+_in_pruner_thread: Final = DaemonThreads(_CONCURRENT_DELETIONS, "pruner").run
+"""In the archive's threads, new cuts would wait behind the deletions."""
 
 
 async def prune_cuts(
@@ -32,10 +42,16 @@ async def prune_cuts(
         if number < oldest_kept:
             await in_archive_thread(location.delete, cut_name(timeline, number))
     if has_tails:
-        for name in await in_archive_thread(tail_names, location, timeline, pruned):
-            if name < tail_name(timeline, oldest_kept):
-                await in_archive_thread(location.delete, name)
+        tails = await in_archive_thread(tail_names, location, timeline, pruned)
+        first_kept = tail_name(timeline, oldest_kept)
+        await _delete_concurrently(location, [name for name in tails if name < first_kept])
     is_due = abs(newest.full_number - bookmark.newest_full) >= bookmark_step
     if is_due and newest.cluster_version >= HAS_BOOKMARKS:
         moved = Bookmark(oldest_kept, newest.full_number)
         await in_archive_thread(store_bookmark, location, timeline, moved)
+
+
+async def _delete_concurrently(location: Location, names: Sequence[str]) -> None:
+    for start in range(0, len(names), _CONCURRENT_DELETIONS):
+        chunk = names[start : start + _CONCURRENT_DELETIONS]
+        await asyncio.gather(*(_in_pruner_thread(location.delete, name) for name in chunk))
