@@ -20,15 +20,18 @@ def top_rate(samples: list[Sample], schedule_s: float, scheduled_count: int) -> 
     return _rate(Sample(schedule_s, scheduled_count), _steps(samples)[-1])
 
 
-def snapshot_rate(samples: list[Sample], _schedule_s: float, scheduled_count: int) -> float:
+def snapshot_rate(samples: list[Sample], schedule_s: float, scheduled_count: int) -> float:
     """Return the items per second of the snapshots that reach beyond the schedule.
 
-    Snapshots are seconds old at any rate, and `top_rate` would count that age as work. Each begins
-    after the previous one is published, so all work on the counted items is in the counted time.
+    Snapshots are seconds old at any rate, and `top_rate` would count that age as work. The first of
+    these begins after the schedule, and after its predecessor is published. So all work on the
+    counted items is in the counted time.
     """
     steps = _steps(samples)
     within_schedule = [step for step in steps if step.finished <= scheduled_count]
-    return _rate(within_schedule[-1], steps[-1])
+    predecessor = within_schedule[-1]
+    began_s = max(predecessor.at_s, schedule_s)
+    return _rate(Sample(began_s, predecessor.finished), steps[-1])
 
 
 def truncation_rate(samples: list[Sample], schedule_s: float, _scheduled_count: int) -> float:

@@ -29,8 +29,10 @@ _GROWTH_S_MAX: Final = 0.5
 _RESEND_S: Final = RESEND_AFTER_MS / 1_000
 """After this long, real proxies and peers would add to the load. The played ones never resend."""
 _CUT_AGE_S_MAX: Final = 3
-_TRUNCATION_S_MAX: Final = 5 + 2 * PAUSE_S
-"""NATS retains about 5 s. A part may wait a pause to be noticed, and another for a snapshot."""
+_TRUNCATION_S_MAX: Final = 6 + 2 * (PAUSE_S + 1)
+"""A part is due after 6 s. It may wait a pause to be noticed, and another for a snapshot. After
+each, the writer collects the snapshots' positions for a second.
+"""
 _READS_PER_PART: Final = 6
 """By the copier, the inventory and both snapshot processes, and twice for its truncation."""
 _DAY_S: Final = 86_400

@@ -148,8 +148,9 @@ def test_truncation_fails_if_it_is_too_slow_in_either_phase(
             require_bounds(truncation(first_look_s, part_s, full_speed_part_s))
 
 
-def test_the_standing_age_of_snapshots_does_not_lower_their_limit() -> None:
-    steps = [Sample(0, 0), Sample(28, 115), Sample(34, 140), Sample(45, 250), Sample(65, 450)]
+@pytest.mark.parametrize("last_scheduled", [Sample(34, 140), Sample(23, 100)])
+def test_the_standing_age_of_snapshots_does_not_lower_their_limit(last_scheduled: Sample) -> None:
+    steps = [Sample(0, 0), last_scheduled, Sample(45, 250), Sample(65, 450)]
     assert snapshot_rate(sampled(steps, 70), 30, 150) == 10
 
 
