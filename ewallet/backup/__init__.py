@@ -1,6 +1,6 @@
 """The backup. This is the map of its code, which is in five packages.
 
-A frame's way from NATS into a part, a cut and a restored wallet:
+A frame's path from NATS into a part, a cut and a restored wallet:
 
     journal in NATS
        │  history/running.py           reads in rounds, until the journals' ends are consistent
@@ -22,7 +22,7 @@ A frame's way from NATS into a part, a cut and a restored wallet:
        ▼
     new journal in NATS                inherits the parts through infra/backup/lineage.py
 
-What guards that way:
+The safeguards along that path:
 
     Where is each object?              infra/backup/locations.py, timeline.py
     Is a part lost?                    infra/backup/inventory.py, infra/recovery/backup_check.py

@@ -38,7 +38,7 @@ async def history(customers: Customers, payments: Payments, me: str) -> list[dic
 def requests(
     customers: Customers, payments: Payments, me: str, states: tuple[str, ...] = ALL_STATES
 ) -> list[dict[str, Any]]:
-    """Return lines for her own latest requests, newest first, without asking the wallet."""
+    """Return lines for a customer's latest requests, newest first, without asking the wallet."""
     lines = []
     for state in states:  # each has its own limit, so that failures push nothing else out
         for payment in payments.latest(me, state, LINES):

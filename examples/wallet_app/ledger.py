@@ -71,7 +71,7 @@ class Ledger:
         return transaction_id
 
     async def is_booked(self, payer: str, transaction_id: str) -> bool:
-        """Return whether the wallet has a person's transfer, which the next restore can lose."""
+        """Return whether a transfer has completed. A restore can lose a manual booking too."""
         try:
             transfer = await self.wallet.recorded_transfer(payer, transaction_id)
         except RejectedError as error:

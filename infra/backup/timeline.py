@@ -28,7 +28,7 @@ _DIGEST_BYTES: Final = 32
 _DIGITS: Final = 12
 CUT_NUMBER_MAX: Final = 10**_DIGITS - 1
 NEWEST_CUTS_MIN: Final = 3
-"""So many of the newest cuts are always listed, because some may be stray or damaged objects."""
+"""How many of the newest cuts are always listed, because some may be stray or damaged objects."""
 _BOOKMARK_BYTES_MAX: Final = 1_024
 
 _CutNumber = Annotated[int, Meta(ge=0, le=CUT_NUMBER_MAX)]
@@ -104,7 +104,7 @@ def store_bookmark(location: Location, timeline: str, bookmark: Bookmark) -> Non
 
 
 def _bookmark_name(timeline: str) -> str:
-    """It sorts before the cuts, so a listing of timelines finds an object before their markers."""
+    """Return a name that sorts before the cuts, so their delete markers can't hide the timeline."""
     return f"{recent(timeline)}/bookmark"
 
 

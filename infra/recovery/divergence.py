@@ -32,10 +32,11 @@ _RETRY_S: Final = 1.0
 
 
 class DivergenceCheck:
-    """The check with which a data folder starts. If it gets no result in time, it is still owed."""
+    """Compares a data folder with its backup at startup, and again later if that times out."""
 
     def __init__(self, location: Location, secret: str, data_dir: Path) -> None:
         self.owed = asyncio.Event()
+        """Set while the wallet runs unchecked, because the last attempt got no result."""
         self._location = location
         self._secret = secret
         self._data_dir = data_dir

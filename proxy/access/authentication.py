@@ -217,7 +217,7 @@ def _credential_of(request: web.BaseRequest) -> str:
 
 
 def _session_cookie(request: web.BaseRequest) -> str | None:
-    """Return the last such cookie. `request.cookies` would build an object for each other one."""
+    """Return the last session cookie. `request.cookies` is too slow for thousands of cookies."""
     cookies = ";" + request.headers.get(hdrs.COOKIE, "").replace("; ", ";")
     _, found, rest = cookies.rpartition(f";{COOKIE}=")
     return rest.partition(";")[0].strip(' "') if found else None

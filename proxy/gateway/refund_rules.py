@@ -27,9 +27,9 @@ class AddedLegs(Enum):
     NONE = auto()
     """The refund is forced, or pays a source itself."""
     RECORDED = auto()
-    """It returns no credit, but may repeat an attempt that did."""
+    """The refund returns no credit, but may repeat an attempt that did."""
     RECORDED_OR_NEW = auto()
-    """It returns what the sources are owed, unless it repeats an attempt."""
+    """The refund returns what the sources are owed, unless it repeats an attempt."""
 
 
 class DrawRefund(Struct, frozen=True, kw_only=True):

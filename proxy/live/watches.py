@@ -119,7 +119,7 @@ class Watches:
         partition = feed.partition
         await self._broker.connected()
         receive = partial(self._receive, feed)
-        # A reader without room for the announcement, also one of 2.4, pushes to the common subject.
+        # A reader that has no room for the announcement pushes to the common subject.
         subjects = (watched_subject(partition, self._proxy_id), change_subject(partition))
         subscriptions = [await self._broker.subscribe(each, receive) for each in subjects]
         has_new_accounts = self._has_new_accounts[partition]
@@ -159,7 +159,10 @@ class Watches:
             await asyncio.sleep(_COALESCE_S)
 
     def _start_backfills(self, tasks: asyncio.TaskGroup) -> None:
-        """Start a query for each chunk of gaps. In the endless loop, `gaps` would pin listeners."""
+        """Start a query for each chunk of gaps.
+
+        As a variable of the caller's endless loop, `gaps` would keep closed listeners in memory.
+        """
         for feed in self._feeds.values():
             for gaps in feed.next_gaps(CHANGES_QUERY_ACCOUNTS_MAX):
                 tasks.create_task(self._backfill(feed, gaps))

@@ -8,7 +8,7 @@ from contracts.limits import ARROW_BYTES_MAX, ARROW_TRANSFERS_MAX, WAIT_MS_DEFAU
 from proxy.problems import BODY_TOO_LARGE, Problem
 
 ARROW_SETTING_MAX: Final = ARROW_TRANSFERS_MAX * WAIT_MS_MAX // WAIT_MS_DEFAULT
-"""The default wait grows with a batch, and must not exceed the one that load balancers allow."""
+"""The setting's maximum. A larger batch's default wait would outlast a load balancer's timeout."""
 
 
 class ArrowLimits(Struct, frozen=True):

@@ -8,10 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from ewallet.backup.service.bootstrap import (
-    serve_backup,
-    serve_copier,
-)
+from ewallet.backup.service.bootstrap import serve_backup, serve_copier
 from ewallet.backup.service.context import BackupContext, BackupSettings
 from ewallet.backup.service.cut_writer import Limits
 from ewallet.backup.service.metrics import BackupMetrics

@@ -1,10 +1,7 @@
-"""What the backup service and its copiers are given: their settings and their surroundings."""
+"""The settings and dependencies of the backup service and its copiers."""
 
 import asyncio
-from collections.abc import (
-    Awaitable,
-    Callable,
-)
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path

@@ -1,19 +1,9 @@
-"""The work behind the cuts: checks for holes, and snapshots. No failure here may stop the cuts."""
+"""Background work: checking for holes and building snapshots. No failure here may stop the cuts."""
 
 import asyncio
 import logging
-from collections.abc import (
-    Awaitable,
-    Callable,
-    Collection,
-    Iterable,
-    Iterator,
-)
-from contextlib import (
-    ExitStack,
-    closing,
-    contextmanager,
-)
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -36,10 +26,7 @@ from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.backup.succession import ClaimKeeper
 from infra.recovery.backup_check import holes_message, lasting_holes
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
-from infra.runtime.process import (
-    FatalError,
-    raise_open_file_limit,
-)
+from infra.runtime.process import FatalError, raise_open_file_limit
 from infra.storage.checked_file import make_folder
 from infra.storage.partition_store import FILES_MAX
 
@@ -95,18 +82,18 @@ class PartChecker:
             due_s = clock() + (_RECHECK_S if problem else _CHECK_S)
 
     async def check_all(self, cut: Cut) -> list[Hole]:
-        """Make the check of a service without copiers."""
+        """Check the base and all journals, in a service without copiers."""
         await self._check_timeline(cut)
         return await self._count_holes(cut, partial(self._refiller.refill_all, cut))
 
     async def check_base(self, cut: Cut) -> list[Hole]:
-        """Make the check of a service with copiers, which leaves the holes to them."""
+        """Check the base, in a service whose copiers check the journals."""
         await self._check_timeline(cut)
         await self._refiller.maintain_base(cut)
         return []
 
     async def check_partitions(self, cut: Cut, partitions: Collection[int]) -> list[Hole]:
-        """Make the check of a copier."""
+        """Check the journals of one copier."""
         refill = partial(self._refiller.refill_partitions, cut, partitions)
         return await self._count_holes(cut, refill)
 
