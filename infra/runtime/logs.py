@@ -172,11 +172,11 @@ def name_process(process_id: str) -> None:
 
 def report_fatal(service: str, message: str, log_format: str | None) -> None:
     """Say why the process must not run. In text, this last line has no timestamp or level."""
+    for handler in logging.getLogger().handlers:
+        handler.flush()  # a full queue would drop this line
     if log_format == "json":
         _log.critical("%s", message)
     else:
-        for handler in logging.getLogger().handlers:
-            handler.flush()
         sys.stderr.write(f"{service}: {_redact(message)}\n")
 
 

@@ -4,6 +4,7 @@ import json
 import logging
 import subprocess
 import sys
+import time
 from datetime import datetime
 
 import pytest
@@ -100,3 +101,24 @@ def test_warnings_libraries_uncaught_exceptions_and_fatal_errors_are_json_too() 
         "message": "Free up space.",
     }
     assert ended.returncode == 78
+
+
+@pytest.mark.slow
+def test_a_fatal_error_is_the_last_line_although_a_stall_has_filled_the_queue() -> None:
+    script = """
+import logging
+from infra.runtime.logs import report_fatal, set_up_logs
+
+set_up_logs("writer", "json")
+for _ in range(12_000):
+    logging.info("waiting")
+print("full", flush=True)
+report_fatal("writer", "the reason", "json")
+"""
+    command = [sys.executable, "-c", script]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        time.sleep(0.2)  # the stall outlasts the error
+        _, log = process.communicate()
+    assert b"the reason" in log.splitlines()[-1]
