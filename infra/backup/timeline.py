@@ -16,6 +16,7 @@ a new one. Only objects below `recent/` are ever deleted, and only by their time
 """
 
 import hmac
+from contextlib import suppress
 from hashlib import sha256
 from typing import Annotated, Final
 
@@ -29,7 +30,8 @@ _DIGITS: Final = 12
 CUT_NUMBER_MAX: Final = 10**_DIGITS - 1
 NEWEST_CUTS_MIN: Final = 3
 """How many of the newest cuts are always listed, because some may be stray or damaged objects."""
-_BOOKMARK_BYTES_MAX: Final = 1_024
+_BOOKMARK_BYTES_MAX: Final = 128
+"""Too few for a forged one to nest so deeply that decoding it raises RecursionError."""
 
 _CutNumber = Annotated[int, Meta(ge=0, le=CUT_NUMBER_MAX)]
 
@@ -90,12 +92,15 @@ def cut_numbers(location: Location, timeline: str, after: int | None = None) -> 
 
 
 def read_bookmark(location: Location, timeline: str) -> Bookmark:
-    """Return a timeline's bookmark. One that can't be read skips nothing."""
+    """Return a timeline's bookmark. One that is unreadable or disproved skips nothing."""
     try:
         with location.open(_bookmark_name(timeline)) as source:
-            return msgspec.json.decode(source.read(_BOOKMARK_BYTES_MAX), type=Bookmark)
+            bookmark = msgspec.json.decode(source.read(_BOOKMARK_BYTES_MAX), type=Bookmark)
     except (OSError, msgspec.DecodeError):  # it may have been replaced during the read
         return Bookmark()
+    with suppress(OSError), location.open(cut_name(timeline, 1)):
+        return Bookmark()  # the numbers have begun again, so the newest cut may be a low one
+    return bookmark
 
 
 def store_bookmark(location: Location, timeline: str, bookmark: Bookmark) -> None:

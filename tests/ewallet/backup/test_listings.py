@@ -5,17 +5,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
 from contracts.versions import OLDEST_COMPATIBLE
 from ewallet.backup.service.cut_writer import CutWriter
+from ewallet.history.stored_cuts import store_cut
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from infra.backup.timeline import Bookmark, store_bookmark
 from infra.broker.slot_map import encode_slot_map
 from infra.recovery.divergence import why_left_behind
 from tests.ewallet.backup.backup_world import PARTITIONS
-from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up
+from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
 from tests.proxy.world import Services, running
 from writer.service.backup_watch import BackupWatch
 
@@ -69,6 +72,30 @@ async def test_no_listing_passes_the_cuts_that_were_pruned_long_ago(
     assert not await why_left_behind(wallet.broker, location, SECRET, None)
     await store_cuts(wallet, location, 4)
     assert min(location.starts) >= 30
+
+
+async def test_a_deeply_nested_bookmark_stops_no_writer_and_no_restore(
+    wallet: GrowingWallet, location: MarkedFolder, tmp_path: Path
+) -> None:
+    await store_cuts(wallet, location, 10)
+    location.replace("recent/1/bookmark", b'{"":' + b"[" * 100_000)
+    watch = BackupWatch(wallet.broker, Archive(location), SECRET, tmp_path)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(watch.run(PARTITIONS, {}), 60)
+    assert await backed_up(location) == wallet.count
+
+
+async def test_a_bookmark_hides_no_cut_that_was_numbered_afresh(
+    wallet: GrowingWallet, location: MarkedFolder
+) -> None:
+    await store_cuts(wallet, location, 1)
+    old = stored(location).cut
+    await wallet.grow()
+    await store_cuts(wallet, location, 1)
+    for number in range(1_001, 1_006):
+        store_cut(location, replace(old, number=number, full_number=number), SECRET)
+    store_bookmark(location, "1", Bookmark(oldest_kept=1_001, newest_full=1_005))
+    assert await backed_up(location) == wallet.count
 
 
 async def test_there_is_no_bookmark_while_a_rollback_could_leave_it_ahead_of_the_cuts(
