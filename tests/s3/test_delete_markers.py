@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -31,7 +32,8 @@ from infra.storage.s3 import client
 from reader.core.fingerprints import NO_RECORDS
 from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
 from tests.proxy.world import Services, running
-from tests.s3.seaweed import WAIT_S_MAX, new_prefix
+from tests.s3.relay import relay
+from tests.s3.seaweed import WAIT_S_MAX, Seaweed, new_prefix
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 
@@ -172,6 +174,24 @@ async def test_cuts_that_an_older_release_has_numbered_afresh_are_the_newest(
     assert await backed_up(bucket) == wallet.count
     await back_up(wallet, bucket)
     assert await backed_up(bucket) == wallet.count
+
+
+async def test_a_long_listing_is_not_taken_for_a_hung_mount(
+    bucket: Bucket, s3: Seaweed, set_aws: Callable[..., None], tmp_path: Path
+) -> None:
+    """The cuts that could not be pruned may fill thousands of pages."""
+    wallet = await new_wallet(tmp_path)
+    limits = SMALL._replace(stall_s=0.05)
+
+    def delay_listing(kind: str) -> None:
+        if kind == "list":
+            time.sleep(limits.stall_s)
+
+    with relay(s3, delay_listing) as endpoint:
+        set_aws(AWS_ENDPOINT_URL=endpoint)
+        async with CutWriter(wallet.broker, bucket, SECRET, limits=limits) as service:
+            await service.catch_up()
+        assert await backed_up(bucket) == wallet.count
 
 
 async def test_tails_are_checked_and_pruned_after_a_copier_was_down_for_long(
