@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from contracts.chain import only_closes
 from contracts.messages.frames import decode_events
+from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.audit.verifier import verify
@@ -21,6 +22,7 @@ from ewallet.history.stored_cuts import Cut, choose_timeline, load_cut, load_tai
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.backup.timeline import cut_name
+from infra.broker.port import APPEND_S_MAX
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.backup.location import Change
@@ -176,6 +178,7 @@ class Promises:
         self._world.cases[CUT_WITH_TAILS] += bool(cut.tails)
         self._check_content(self._newest)
         self._check_complete(cut)
+        self._check_complete_time(cut)
         if previous is None or previous.tips != cut.tips:
             self._moments.append(len(self._location.changes))
             self._check_consistent(cut)
@@ -206,6 +209,19 @@ class Promises:
         for each in self._acknowledgements:
             if each.latest_ms < cut.taken_ms and each.sequence > tips[each.partition].sequence:
                 raise InvariantError(f"cut {cut.number}, taken at {cut.taken_ms}, lacks {each}")
+
+    def _check_complete_time(self, cut: Cut) -> None:
+        """Check `complete_ms`, which bounds `--until`, against the frames that a cut omits."""
+        if cut.complete_ms <= cut.taken_ms - 1_000 * APPEND_S_MAX:
+            return  # it may rest on the wall clock, which jumps back in some runs
+        tips = cut.tips
+        for frame in self._frames:
+            is_omitted = frame.sequence > tips[frame.partition].sequence
+            if is_omitted and frame.partition != COORDINATOR:
+                check(
+                    frame.at_ms > cut.complete_ms,
+                    f"cut {cut.number} claims to be complete at {cut.complete_ms} without {frame}",
+                )
 
     def _check_consistent(self, cut: Cut) -> None:
         """Check that a cut has every frame that may have caused one of its own.

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from ewallet.backup.service.copier import Ends, JournalCopier
-from ewallet.history.running import Growth, Round
+from ewallet.history.running import Growth, JournalReader, Round
 from infra.backup.timeline import tail_name
 from simulation.backup.location import SimulatedFolder
 from simulation.run import run_seed
@@ -40,6 +40,16 @@ def test_a_cut_that_is_stored_before_its_parts_is_caught(monkeypatch: pytest.Mon
 
     monkeypatch.setattr(JournalCopier, "finish", finish_without_waiting)
     assert "was stored before its parts" in first_failure()
+
+
+def test_a_cut_that_claims_too_late_a_time_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    complete_ms = JournalReader.complete_ms
+
+    def a_second_later(reader: JournalReader, idle_until_ms: int) -> int:
+        return complete_ms(reader, idle_until_ms) + 1_000
+
+    monkeypatch.setattr(JournalReader, "complete_ms", a_second_later)
+    assert "claims to be complete" in first_failure()
 
 
 def test_a_tail_that_is_pruned_one_cut_early_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
