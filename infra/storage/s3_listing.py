@@ -28,8 +28,8 @@ def provide_sentinel(folder: S3Path) -> None:
 def numbered_names(folder: S3Path, digits: int, after: int) -> list[str]:
     """Return the sorted names beyond a number, and last the sentinel, if the folder has one.
 
-    Names begin with a number of this many `digits`. The highest ones are always found, but a name
-    with more than a page of markers on both sides may be missing.
+    Names begin with a number of this many `digits`. A name with more than a page of markers on
+    both sides may be missing. So the highest ones are found, unless higher ones were deleted.
     """
     names: list[str] = []
     position = f"{after:0{digits}}"
