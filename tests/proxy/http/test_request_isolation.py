@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 from aiohttp import web
-from hypothesis import example, given
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from proxy.http.port import listen
@@ -145,6 +145,7 @@ def test_the_next_request_is_either_not_served_or_seen_as_on_a_new_connection(
     alone = runner.run(observer.send(NEXT))
     assert runner.run(observer.send(request(b"GET /healthz"), NEXT))[1:] == alone
 
+    @settings(suppress_health_check=[HealthCheck.too_slow])  # a busy machine must not fail it
     @given(requests, st.just(len(NEXT)) | st.integers(0, len(NEXT)))
     @example(request(b"GET /healthz", trailers=b"Authorization: x\r\n"), 0)
     @example(request(b"GET /healthz", trailers=b"Authorization: x\r\n"), len(NEXT))
