@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from http import HTTPStatus
 from typing import Any, Final
 
-from aiohttp import EMPTY_PAYLOAD, StreamReader, hdrs, web
+from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 from aiohttp.http_exceptions import LineTooLong
 
 from infra.runtime.logs import REQUEST_ID, TRACE_ID
@@ -456,8 +456,8 @@ def _taints_parser(request: web.BaseRequest) -> bool:
     bytes that arrive with an unknown upgrade. Behind a load balancer, the next request may be
     another caller's.
     """
-    headers = request.headers
-    return hdrs.TRANSFER_ENCODING in headers or hdrs.UPGRADE in headers
+    message = request._message  # noqa: SLF001  # the parser's own view of the headers
+    return bool(message.chunked or message.upgrade)
 
 
 def _head_bytes(request: web.BaseRequest) -> int:

@@ -26,12 +26,19 @@ _BODY_SLICE_BYTES_MAX: Final = 64 * 1_024
 class PacedHandler(web.RequestHandler):
     """aiohttp's protocol, fed one slice at a time."""
 
-    __slots__ = ("_incoming_body", "_incoming_length", "_rest_task", "unparsed")
+    __slots__ = (
+        "_incoming_body",
+        "_incoming_length",
+        "_is_transport_paused",
+        "_rest_task",
+        "unparsed",
+    )
 
     def __init__(self, server: web.Server, **options: Any) -> None:
         super().__init__(server, **options)
         self.unparsed = b""
         """The rest of the last read."""
+        self._is_transport_paused = False
         self._rest_task: asyncio.Task[None] | None = None
         self._incoming_body: StreamReader | None = None
         """The latest body that did not arrive with its head."""
@@ -75,11 +82,16 @@ class PacedHandler(web.RequestHandler):
         self.unparsed = b""
         self._incoming_body = None
 
+    def _pause_transport_reading(self) -> None:
+        self._is_transport_paused = True
+        super()._pause_transport_reading()
+
     def _resume_transport_reading(self) -> None:
         """Go on with the last read before the next one. aiohttp calls this once it has room."""
         if self.unparsed:
             self._schedule_rest()
-        else:
+        elif self._is_transport_paused:  # aiohttp also calls this twice for every small body
+            self._is_transport_paused = False
             super()._resume_transport_reading()
 
     def _schedule_rest(self) -> None:
@@ -95,7 +107,7 @@ class PacedHandler(web.RequestHandler):
             self.count_backlog()
         self._rest_task = None
         if not self._is_full():
-            super()._resume_transport_reading()
+            self._resume_transport_reading()
 
     def _is_full(self) -> bool:
         """Return whether aiohttp applies backpressure, because a handler has yet to catch up."""
@@ -134,7 +146,7 @@ class PacedHandler(web.RequestHandler):
             self._parse(data)
 
     def _parse(self, data: bytes) -> None:
-        super().data_received(data)
+        web.RequestHandler.data_received(self, data)  # cheaper than `super`, for every request
         if not self._messages:
             return
         message, body = self._messages[-1]
