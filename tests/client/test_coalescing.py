@@ -206,6 +206,14 @@ async def test_calls_end_at_their_deadline_if_no_response_arrives(wallet: HttpWa
     assert shared == [alone, alone]
 
 
+async def test_coalesced_requests_reuse_their_connection(wallet: HttpWallet) -> None:
+    async with run_relay(wallet.url) as relay, coalescing(relay.url, connections=1) as client:
+        for _ in range(3):
+            await asyncio.gather(*pay_many(client, 3))
+    assert shared_requests(wallet) == 3
+    assert relay.accepted == 1
+
+
 async def test_cancelling_a_call_leaves_the_others_of_its_request_alone(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     async with coalescing(wallet.url) as client:

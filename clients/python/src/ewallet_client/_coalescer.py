@@ -242,9 +242,10 @@ class _CoalescedRequest:
             self._resolve_all(_Fallback.SEND_ALONE)
             return
         path = f"{first.request.path}/coalesced"
-        request = Write("POST", path, b"", _JSON_LINES, first.request.coordination)
+        request = Write("POST", path, self._lines(), _JSON_LINES, first.request.coordination)
         transport = self._coalescer.transport
-        async with transport.stream(request, self._body(), first.timeout_s) as response:
+        body = self._body(len(request.body))
+        async with transport.stream(request, body, first.timeout_s) as response:
             status = response.status
             if status == HTTPStatus.OK and response.content_type == _JSON_LINES:
                 await self._read_lines(response)
@@ -255,11 +256,18 @@ class _CoalescedRequest:
                 if status >= HTTPStatus.MULTIPLE_CHOICES:  # nothing was done; alone they may pass
                     self._resolve_all(_Fallback.SEND_ALONE)
 
-    async def _body(self) -> AsyncIterator[bytes]:
-        """Yield the body. aiohttp reads it only once there is a connection."""
+    async def _body(self, size: int) -> AsyncIterator[bytes]:
+        """Yield the body, of the declared size. aiohttp reads it only once there is a connection.
+
+        A blank last line takes the place of cancelled calls. The wallet rejects only that line.
+        """
         self.cancel_if_abandoned()
         self._withdraw_cancelled()
-        yield b"\n".join([call.request.body for call in self._unresolved.values()])
+        lines = self._lines()
+        yield lines if len(lines) == size else (lines + b"\n").ljust(size)
+
+    def _lines(self) -> bytes:
+        return b"\n".join([call.request.body for call in self._unresolved.values()])
 
     def _withdraw_cancelled(self) -> None:
         """Leave out the calls that were cancelled before they were sent, and renumber the rest."""
