@@ -46,7 +46,7 @@ from bench.rig.processes import Running
 from bench.rig.segments import FILLER_IDS, Segments
 from bench.rig.signals import exit_on_signals
 from bench.rig.usage import usage_when_idle
-from bench.rig.wallet import fetch, new_key, wallet, wallet_with_a_key
+from bench.rig.wallet import fetch, new_key, proxy, wallet_with_a_key
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments
 
 DEFAULTS: Final = Settings(seconds=5, rounds=1, accounts=len(FILLER_IDS))
@@ -121,22 +121,22 @@ def _run_floods(settings: Settings) -> None:
     described = machine.describe(settings.folder or Path(tempfile.gettempdir()))
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as name,
-        # With several proxies, the two clients might not meet.
-        wallet(Path(name), 1, EWALLET_AUTH="1", EWALLET_PROXIES="1") as running,
+        wallet_with_a_key(Path(name), 1) as running,
         ProcessPoolExecutor(1) as beside,
     ):
-        url = running.base_url
         other_key = new_key(Path(name), "other")
-        accounts.open_accounts(url, [PAYER, PAYEE], other_key)
-        by_title = floods(new_key(Path(name), "flood"))
+        accounts.open_accounts(running.base_url, [PAYER, PAYEE], other_key)
+        by_title = floods(running.headers)
         rates: dict[str, list[float]] = {title: [] for title in by_title}
         for _ in range(settings.rounds):
             for title, flood in by_title.items():
-                usage_when_idle(running)
-                flooding = beside.submit(_flood, flood, url, settings.seconds + LEAD_SECONDS)
-                rates[title].append(uvloop.run(_transfer_rate(url, other_key, settings.seconds)))
-                flooding.result()
-        accounts.check_sum_is_zero(url, [PAYER, PAYEE], other_key)
+                # A used proxy would still be busy with what the last flood left in its sockets.
+                with proxy(Path(name), EWALLET_AUTH="1") as (url, _pid):
+                    flooding = beside.submit(_flood, flood, url, settings.seconds + LEAD_SECONDS)
+                    rate = uvloop.run(_transfer_rate(url, other_key, settings.seconds))
+                    rates[title].append(rate)
+                    flooding.result()
+        accounts.check_sum_is_zero(running.base_url, [PAYER, PAYEE], other_key)
     impacts = [
         FloodImpact(title, flood.connections, median(rates[title]))
         for title, flood in by_title.items()

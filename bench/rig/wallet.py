@@ -106,10 +106,11 @@ def fetch(running: Running, path: str) -> Any:
 
 
 @contextmanager
-def proxy(folder: Path) -> Iterator[tuple[str, int]]:
+def proxy(folder: Path, **settings: str) -> Iterator[tuple[str, int]]:
     """Add a proxy to the wallet that runs in `folder`, and yield its own URL and its pid."""
     port = free_port()
     environment = {"EWALLET_DATA_DIR": str(folder / "data"), "EWALLET_HTTP_PORT": str(port)}
+    environment |= settings
     command: list[str | Path] = [PROGRAM, "proxy"]
     log = folder / f"proxy-{port}.log"
     with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
