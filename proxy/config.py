@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from contracts.coordination import Coordination
-from contracts.limits import ARROW_TRANSFERS_MAX
+from contracts.limits import ARROW_TRANSFERS_DEFAULT
 from infra.runtime.packages import install_command
 from infra.runtime.process import FatalError
 from infra.runtime.settings import (
@@ -23,7 +23,7 @@ from infra.runtime.settings import (
     switch,
     texts,
 )
-from proxy.requests.arrow_limits import ARROW_SETTING_MAX
+from proxy.requests.arrow_limits import ARROW_TRANSFERS_MAX
 from proxy.requests.fields import CHOICES_DEFAULT, COORDINATIONS
 
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
@@ -212,9 +212,10 @@ class ProxySettings(ServiceSettings):
     )
     arrow_transfers_max: int = setting(
         "EWALLET_ARROW_TRANSFERS",
-        f"Transfers in an Arrow batch, up to {ARROW_SETTING_MAX}. A proxy's memory grows with it.",
-        number(ARROW_TRANSFERS_MAX, ARROW_SETTING_MAX),
-        default=ARROW_TRANSFERS_MAX,
+        f"Maximum transfers in an Arrow batch, from {ARROW_TRANSFERS_DEFAULT} to"
+        f" {ARROW_TRANSFERS_MAX}. A proxy's memory grows with it.",
+        number(ARROW_TRANSFERS_DEFAULT, ARROW_TRANSFERS_MAX),
+        default=ARROW_TRANSFERS_DEFAULT,
     )
     tls_cert: str | None = setting(
         "EWALLET_TLS_CERT",

@@ -25,7 +25,7 @@ from bench.rig.processes import free_port
 from bench.rig.wallet import run_ewallet
 from bench.settings import BenchError
 from contracts import subjects
-from contracts.limits import ARROW_TRANSFERS_MAX
+from contracts.limits import ARROW_TRANSFERS_DEFAULT
 from contracts.messages import status
 from contracts.messages.batches import COMPLETED, SENT, TransferBatch
 from contracts.messages.frames import (
@@ -67,7 +67,7 @@ class Platform:
         create = ["keys", "create", CALLER.name, "--scope=transfer", "--scope=every-account"]
         output = await asyncio.to_thread(run_ewallet, *create, **group.settings(Role.WRITER))
         self._key = output.split()[0]
-        rows_max = max(group.plan.rows, ARROW_TRANSFERS_MAX)
+        rows_max = max(group.plan.rows, ARROW_TRANSFERS_DEFAULT)
         await group.start(
             "proxy",
             Role.PROXY,

@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from contracts.limits import ARROW_BYTES_MAX, JSON_BATCH_BYTES_MAX
+from contracts.limits import ARROW_BYTES_DEFAULT, JSON_BATCH_BYTES_MAX
 from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from ewallet_client._batch_split import split
 from ewallet_client._batches import JSON_TRANSFERS_MAX
@@ -119,7 +119,7 @@ def test_batches_of_the_largest_transfers_fit_into_a_request() -> None:
     assert len(batch.encode()) <= JSON_BATCH_BYTES_MAX
     row = {**line, "amount_minor": 1, **{f"metadata.{key}": cell for key, cell in metadata.items()}}
     batch = next(split(pa.Table.from_pylist([row]).take([0] * 20_000)))
-    assert len(batch.encode()) <= ARROW_BYTES_MAX
+    assert len(batch.encode()) <= ARROW_BYTES_DEFAULT
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 from yarl import URL
 
-from contracts.limits import ARROW_BYTES_MAX
+from contracts.limits import ARROW_BYTES_DEFAULT
 from contracts.slot_map import SlotMap
 from ewallet.cli.main import main
 from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
@@ -199,7 +199,7 @@ async def test_the_documented_configuration_admits_the_largest_body_and_token(
     reader, writer = await asyncio.open_connection(url.host, url.port, ssl=nginx.pair.trusting())
     writer.write(
         f"POST {url.path}/wallet/transfers HTTP/1.1\r\nHost: wallet.example\r\n"
-        f"Content-Length: {ARROW_BYTES_MAX}\r\nExpect: 100-continue\r\n\r\n".encode()
+        f"Content-Length: {ARROW_BYTES_DEFAULT}\r\nExpect: 100-continue\r\n\r\n".encode()
     )
     status_line = await reader.readline()
     writer.transport.abort()

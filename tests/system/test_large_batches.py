@@ -9,7 +9,7 @@ import aiohttp
 import pyarrow as pa
 import pytest
 
-from contracts.limits import ARROW_TRANSFERS_MAX
+from contracts.limits import ARROW_TRANSFERS_DEFAULT
 from ewallet_client import AsyncWalletClient
 from ewallet_client.types import AccountState
 from proxy.http.whole_response import ARROW
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 async def test_a_hundred_thousand_transfers_are_made_with_one_request(stack: Stack) -> None:
     """The batch is too large for one message, and for one processing round."""
-    count, staff = ARROW_TRANSFERS_MAX, [f"staff-{number}" for number in range(10)]
+    count, staff = ARROW_TRANSFERS_DEFAULT, [f"staff-{number}" for number in range(10)]
     table = pa.table(
         {
             "transaction_id": [f"may-{number}-{'x' * 20}" for number in range(count)],

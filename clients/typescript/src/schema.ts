@@ -295,7 +295,7 @@ export interface paths {
          *     `amount_minor` (int64), in minor units such as cents. The response has the columns
          *     `transaction_id`, `status`, `code` and `replayed`.
          *
-         *     An Arrow batch may have 100,000 transfers and 16,777,216 bytes.
+         *     An Arrow batch may have up to 100,000 transfers and 16,777,216 bytes.
          */
         post: operations["create_transfer_batch"];
         delete?: never;

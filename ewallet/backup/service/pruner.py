@@ -20,9 +20,9 @@ from infra.backup.timeline import (
 from infra.storage.daemon_threads import DaemonThreads
 
 _CONCURRENT_DELETIONS: Final = 8
-"""Each copier stores a tail a second. At 30 ms a deletion, this is enough for about 250."""
+"""Each copier stores a tail a second. At 30 ms a deletion, this is enough for about 250 copiers."""
 _in_pruner_thread: Final = DaemonThreads(_CONCURRENT_DELETIONS, "pruner").run
-"""In the archive's threads, new cuts would wait behind the deletions."""
+"""Deletions have their own threads, so that they don't delay new cuts in the archive's."""
 
 
 async def prune_cuts(

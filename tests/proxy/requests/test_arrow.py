@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.limits import ARROW_TRANSFERS_MAX
+from contracts.limits import ARROW_TRANSFERS_DEFAULT
 from contracts.messages.commands import Transfer
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.arrow_messages import InvalidArrowError, check_messages
@@ -123,9 +123,9 @@ def test_an_amount_is_above_zero(amount_minor: int) -> None:
 
 def test_a_long_text_that_is_used_often_takes_no_memory() -> None:
     """Decoded, this column would take 100 GB."""
-    table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_MAX // 2)).combine_chunks()
+    table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_DEFAULT // 2)).combine_chunks()
     long = pa.DictionaryArray.from_arrays(
-        pa.array([0] * ARROW_TRANSFERS_MAX, pa.int8()), pa.array(["x" * 1_000_000])
+        pa.array([0] * ARROW_TRANSFERS_DEFAULT, pa.int8()), pa.array(["x" * 1_000_000])
     )
     index = table.column_names.index("transaction_id")
     found = read(stream(table.set_column(index, "transaction_id", long)))
@@ -134,7 +134,8 @@ def test_a_long_text_that_is_used_often_takes_no_memory() -> None:
 
 def test_values_that_no_row_uses_are_ignored() -> None:
     many = pa.DictionaryArray.from_arrays(
-        pa.array([7, None], pa.int32()), [f"{number}" for number in range(ARROW_TRANSFERS_MAX + 1)]
+        pa.array([7, None], pa.int32()),
+        [f"{number}" for number in range(ARROW_TRANSFERS_DEFAULT + 1)],
     )
     found = read(stream(ENCODED.set_column(5, "reference", many)))
     assert [command.memo for command in commands(found)] == ["7", ""]
@@ -205,7 +206,7 @@ def test_many_offsets_to_one_long_string_are_rejected_before_it_is_copied(
 
 def duplicate_reference(reference: str = "r" * 100) -> bytes:
     """Return rows of 13 bytes that share all of their strings."""
-    zeros = pa.array([0] * ARROW_TRANSFERS_MAX, pa.int8())
+    zeros = pa.array([0] * ARROW_TRANSFERS_DEFAULT, pa.int8())
     columns = {
         name: pa.DictionaryArray.from_arrays(zeros, [value])
         for name, value in (ROW | {"reference": reference}).items()
@@ -307,7 +308,7 @@ def test_an_invalid_stream_is_rejected_with_the_expected_format(body: bytes, why
 
 
 def test_a_stream_with_too_many_transfers_is_rejected() -> None:
-    table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_MAX // 2 + 1)).combine_chunks()
+    table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_DEFAULT // 2 + 1)).combine_chunks()
     assert rejected(stream(table)).kind is BODY_TOO_LARGE
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from ewallet_client._batch_size import BatchSizer, must_divide
+from ewallet_client._batch_size import BatchSizer, half_size, must_divide
 from ewallet_client._batch_split import Transfers, split
 from ewallet_client._batches import JSON_TRANSFERS_MAX, Batch, json_batches
 from ewallet_client._retries import Backoff
@@ -42,7 +42,7 @@ class BatchSeries:
 
     def batches(self, transfers: Transfers, *, allow_float_ids: bool) -> Iterator[Batch]:
         """Yield the batches to `send`. Input is consumed lazily."""
-        batches = split(transfers, allow_float_ids=allow_float_ids, arrow_rows=self._batch_size)
+        batches = split(transfers, allow_float_ids=allow_float_ids, batch_size=self._batch_size)
         return self._sizer.parts(batches)
 
     async def send(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
@@ -113,7 +113,7 @@ async def _transfer_batch(
             except WalletError as error:
                 if not must_divide(part, error):
                     raise
-                retry_size = (len(part) + 1) // 2  # the retry reached a proxy with a lower limit
+                retry_size = half_size(part)  # the retry reached a proxy with a lower limit
                 continue
             for index, outcome in zip(indices, retried, strict=True):
                 outcomes[index] = outcome

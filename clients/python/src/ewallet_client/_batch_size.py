@@ -17,6 +17,11 @@ def must_divide(batch: Batch, error: WalletError) -> bool:
     return error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and len(batch) > 1
 
 
+def half_size(batch: Batch) -> int:
+    """Return the size of the parts into which a batch is divided."""
+    return (len(batch) + 1) // 2
+
+
 class BatchSizer:
     """Halves the batches of one call after each `413`.
 
@@ -46,7 +51,7 @@ class BatchSizer:
             return await request
         except (RejectedError, UnknownOutcomeError) as error:
             if must_divide(part, error):
-                self._items_max = (len(part) + 1) // 2
+                self._items_max = half_size(part)
                 self._is_in_doubt |= isinstance(error, UnknownOutcomeError)
                 return []
             if self._is_in_doubt and isinstance(error, RejectedError):

@@ -16,7 +16,7 @@ Transfers = ArrowTable | Iterable[Mapping[str, object] | ArrowTable]
 
 
 def split(
-    transfers: Transfers, *, allow_float_ids: bool = False, arrow_rows: int | None = None
+    transfers: Transfers, *, allow_float_ids: bool = False, batch_size: int | None = None
 ) -> Iterator[Batch]:
     """Yield the batches for a table, or a series of dicts and tables. Input is consumed lazily."""
     items: Iterable[Any] = [transfers] if isinstance(transfers, ArrowTable) else transfers
@@ -29,7 +29,7 @@ def split(
         items = map(_check_terms, items)
     for are_tables, group in groupby(items, lambda item: is_table(type(item))):
         if are_tables:
-            yield from _batches_of_tables(group, arrow_rows, allow_float_ids=allow_float_ids)
+            yield from _batches_of_tables(group, batch_size, allow_float_ids=allow_float_ids)
         else:
             yield from json_batches(group)
 
@@ -47,7 +47,7 @@ def _check_terms(item: Any) -> Any:
 
 
 def _batches_of_tables(
-    tables: Iterable[ArrowTable], arrow_rows: int | None, *, allow_float_ids: bool
+    tables: Iterable[ArrowTable], batch_size: int | None, *, allow_float_ids: bool
 ) -> Iterator[Batch]:
     if find_spec("pyarrow") is None:
         command = shlex.join([sys.executable, "-m", "pip", "install", "pyarrow"])
@@ -58,4 +58,4 @@ def _batches_of_tables(
 
     ids = None if allow_float_ids else IdCheck()
     for table in tables:
-        yield from table_batches(table, ids, arrow_rows)
+        yield from table_batches(table, ids, batch_size)

@@ -259,7 +259,8 @@ class _CoalescedRequest:
     async def _body(self, size: int) -> AsyncIterator[bytes]:
         """Yield the body, of the declared size. aiohttp reads it only once there is a connection.
 
-        A blank last line takes the place of cancelled calls. The wallet rejects only that line.
+        Content-Length is fixed by then, so a line of spaces replaces the calls that were cancelled
+        meanwhile. The wallet rejects only that line.
         """
         self.cancel_if_abandoned()
         self._withdraw_cancelled()

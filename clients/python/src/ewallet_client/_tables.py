@@ -110,7 +110,7 @@ class IdCheck:
 
 
 def table_batches(
-    source: ArrowTable, ids: IdCheck | None, arrow_rows: int | None
+    source: ArrowTable, ids: IdCheck | None, batch_size: int | None
 ) -> Iterator[Batch]:
     """Yield the batches of a table. Raise RejectedError, before the first, if it is unusable."""
     try:
@@ -132,7 +132,7 @@ def table_batches(
                 " Use a decimal amount instead, or split the table"
             )
         default_rows = ARROW_ROWS_DEFAULT // 2 if key_count else ARROW_ROWS_DEFAULT
-        size = arrow_rows or default_rows
+        size = batch_size or default_rows
         for start in range(0, len(table), size):
             yield ArrowBatch(table.slice(start, size))
         return
