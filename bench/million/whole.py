@@ -2,7 +2,7 @@
 
 It has one NATS server and a named backup, and a partition, a proxy and a copier for each group.
 Allow four cores for each group, and 2 GB of disk for each million transfers. It gets Arrow requests
-of 100,000 for BENCH_SECONDS. Exits with 0 if every transfer completed and every balance was right.
+of 200,000 for BENCH_SECONDS. Exits with 0 if every transfer completed and every balance was right.
 """
 
 import argparse
@@ -14,6 +14,7 @@ from typing import Final
 
 from bench.million.group import SECRET
 from bench.reports.comparison import table
+from bench.reports.million import Plan
 from bench.reports.sharding import COSTS_HEAD, cost_row
 from bench.rig.costs import Cost, Meter, Workload
 from bench.rig.signals import exit_on_signals
@@ -22,7 +23,8 @@ from bench.settings import BenchError, Settings, read_settings
 
 _CORES_PER_GROUP: Final = 4
 _GROUPS_PER_GENERATOR: Final = 2
-_ACCOUNTS_PER_GROUP: Final = 125_000
+_PLAN: Final = Plan()
+_ACCOUNTS_PER_GROUP: Final = _PLAN.accounts // _PLAN.groups
 
 
 def main() -> int:
@@ -50,6 +52,7 @@ def _measure(folder: Path, groups: int, settings: Settings) -> Cost:
     (folder / "backup").mkdir()
     (folder / "secret").write_text(SECRET)
     variables = {
+        "EWALLET_ARROW_TRANSFERS": str(_PLAN.rows),
         "EWALLET_BACKUP": str(folder / "backup"),
         "EWALLET_BACKUP_SECRET_FILE": str(folder / "secret"),
         "EWALLET_GROUPS": str(groups),
@@ -57,7 +60,9 @@ def _measure(folder: Path, groups: int, settings: Settings) -> Cost:
     }
     with wallet(folder, groups, program=None, **variables) as running:
         generators = max(groups // _GROUPS_PER_GENERATOR, 1)
-        meter = Meter(running, folder, settings, generators, awaits_backup=True)
+        meter = Meter(
+            running, folder, settings, generators, awaits_backup=True, batch_transfers=_PLAN.rows
+        )
         return meter.measure(f"{groups} groups", Workload.BATCHES)
 
 
