@@ -20,7 +20,7 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from bench.million.options import parser, plan_of, run
-from bench.million.stages import measure_round, prepared
+from bench.million.stages import measure_round, prepare_load
 from bench.reports.comparison import table
 from bench.reports.million import (
     STAGES_HEAD,
@@ -61,7 +61,7 @@ async def _measure(plan: Plan, settings: Settings, offer: int, *, is_writer_only
         try:
             print(f"{totals(rounds)}\n")
             if offer > plan.rate:
-                load = prepared(
+                load = prepare_load(
                     replace(plan, rate=offer), ceil(settings.seconds * offer / plan.rows)
                 )
                 offered = await measure_round(load, settings.folder)
@@ -77,7 +77,7 @@ async def _measure(plan: Plan, settings: Settings, offer: int, *, is_writer_only
 
 async def _measure_rounds(plan: Plan, settings: Settings, *, is_writer_only: bool) -> list[Round]:
     scheduled_count = ceil(settings.seconds * plan.rate / plan.rows)
-    load = prepared(plan, scheduled_count, _FULL_SPEED_FACTOR * scheduled_count)
+    load = prepare_load(plan, scheduled_count, _FULL_SPEED_FACTOR * scheduled_count)
     rounds = []
     for number in range(1, settings.rounds + 1):
         print(f"round {number}", flush=True)

@@ -72,7 +72,7 @@ async def measure_replicas(load: Load, folder: Path | None, journal: Journal) ->
         leader = _Leader(await group.wallet(), journal)
         await leader.open_accounts()
         stored = Gauge(leader.in_requests(lambda: leader.stream_sequence))
-        return await measure(group, leader.feed(load.brief_count), {"journal": stored})
+        return await measure(group, leader.feed(load.short_schedule_count), {"journal": stored})
 
 
 async def measure_standby(load: Load, folder: Path | None, journal: Journal) -> list[Stage]:
@@ -94,7 +94,7 @@ async def measure_standby(load: Load, folder: Path | None, journal: Journal) -> 
 
         group.reserve_core("writer")
         gauge = Gauge(leader.in_requests(replayed))
-        return await measure(group, leader.feed(load.brief_count), {"standby": gauge})
+        return await measure(group, leader.feed(load.short_schedule_count), {"standby": gauge})
 
 
 async def measure_reader(

@@ -83,10 +83,11 @@ class Load:
         self.peers = [each for each in range(plan.groups) if each != PARTITION]
 
     @property
-    def brief_count(self) -> int:
-        """How many follow the schedule in a stage whose backlog has no bound, but must not grow.
+    def short_schedule_count(self) -> int:
+        """The scheduled requests for a stage whose backlog has no bound.
 
-        Its limit tells that more exactly. So if there is one, it goes to full speed sooner.
+        Its limit already shows whether it keeps up. So a third of the schedule is enough, if a
+        phase at full speed follows.
         """
         return ceil(self.scheduled_count / 3) if self.full_speed_count else self.scheduled_count
 

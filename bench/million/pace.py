@@ -56,10 +56,11 @@ async def measure(group: Group, feed: Feed, gauges: Mapping[str, Gauge]) -> list
     samples: dict[str, list[Sample]] = {name: [] for name in gauges}
     before = await asyncio.to_thread(group.usage)
     began_s = monotonic()
+    sent_count = 0
 
     def sample() -> None:
         for name, gauge in gauges.items():
-            samples[name].append(Sample(monotonic() - began_s, gauge.finished()))
+            samples[name].append(Sample(monotonic() - began_s, gauge.finished(), sent_count))
 
     async def keep_sampling() -> None:
         while True:
@@ -75,12 +76,14 @@ async def measure(group: Group, feed: Feed, gauges: Mapping[str, Gauge]) -> list
     group.spawn(keep_sampling())
     for number in range(scheduled_count):
         await feed.send(number)
+        sent_count += 1
         await asyncio.sleep(began_s + (number + 1) * gap_s - monotonic())
     used = group.usage() - before
     schedule_s = monotonic() - began_s
 
     for number in range(scheduled_count, feed.item_count):
         await feed.send(number)
+        sent_count += 1
     for name, gauge in gauges.items():
         await until(group, gauge.is_done or _has_finished(gauge, feed.item_count), f"the {name}")
     sample()

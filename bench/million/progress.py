@@ -1,11 +1,12 @@
 """Computes a stage's limit, backlog and latency from samples of its progress."""
 
+from bisect import bisect_right
 from itertools import pairwise
 from math import inf
 from statistics import fmean, median
 from typing import NamedTuple
 
-from bench.reports.million import Backlog
+from bench.reports.million import TRUNCATION_S_MAX, Backlog
 from writer.service.archiver import PAUSE_S
 
 
@@ -13,6 +14,7 @@ class Sample(NamedTuple):
     at_s: float
     """Since the first item was due."""
     finished: int
+    sent: int = 0
 
 
 def top_rate(samples: list[Sample], schedule_s: float, scheduled_count: int) -> float:
@@ -39,7 +41,10 @@ def truncation_rate(samples: list[Sample], schedule_s: float, _scheduled_count: 
 
     It drops parts in a burst, and pauses once it has caught up. At its limit it would never pause,
     so one pause after each burst is left out. The wait after a lone part counts in full.
+
+    It also pauses when a part is not ready. So all pauses count if its backlog exceeds the bound.
     """
+    keeps_up = _longest_wait_s(samples) <= TRUNCATION_S_MAX
     steps = [*_steps(samples), samples[-1]]
     dropped_count = 0
     busy_s = 0.0
@@ -50,7 +55,7 @@ def truncation_rate(samples: list[Sample], schedule_s: float, _scheduled_count: 
         has_pause = follows_burst and (gap_s >= PAUSE_S or is_cut_short)
         if later.at_s > schedule_s:
             dropped_count += later.finished - earlier.finished
-            busy_s += max(gap_s - PAUSE_S, 0) if has_pause else gap_s
+            busy_s += max(gap_s - PAUSE_S, 0) if has_pause and keeps_up else gap_s
         follows_burst = gap_s < PAUSE_S
     return dropped_count / busy_s if busy_s else 0
 
@@ -58,7 +63,7 @@ def truncation_rate(samples: list[Sample], schedule_s: float, _scheduled_count: 
 def backlog_of(samples: list[Sample], gap_s: float, scheduled_count: int) -> Backlog:
     """Return for how long the oldest unfinished item had been due, during the schedule."""
     third_s = gap_s * scheduled_count / 3
-    ages_s = {at_s: max(at_s - count * gap_s, 0) for at_s, count in samples}
+    ages_s = {each.at_s: max(each.at_s - each.finished * gap_s, 0) for each in samples}
 
     def during(third: int) -> list[float]:
         found = [age_s for at_s, age_s in ages_s.items() if at_s // third_s == third]
@@ -75,6 +80,17 @@ def latency_of(samples: list[Sample], gap_s: float, scheduled_count: int) -> flo
         for number in range(earlier.finished, min(later.finished, scheduled_count))
     ]
     return median(latencies_s) if latencies_s else None
+
+
+def _longest_wait_s(samples: list[Sample]) -> float:
+    """Return the longest time for which an item was sent, but not finished."""
+    sent_counts = [each.sent for each in samples]
+    longest_s = 0.0
+    for sample in samples:
+        if sample.finished < sample.sent:
+            first_sent = samples[bisect_right(sent_counts, sample.finished)]
+            longest_s = max(longest_s, sample.at_s - first_sent.at_s)
+    return longest_s
 
 
 def _steps(samples: list[Sample]) -> list[Sample]:

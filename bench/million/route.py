@@ -68,7 +68,11 @@ async def measure_route(load: Load, folder: Path | None, traffic: Traffic) -> li
             group.spawn(receive())
             received = Gauge(lambda: received_bytes // (per_request * delivered_bytes))
             # A route has no periodic work, so half the requests are enough to show its limit.
-            feed = Feed(send, load.brief_count, load.brief_count + load.full_speed_count // 2)
+            feed = Feed(
+                send,
+                load.short_schedule_count,
+                load.short_schedule_count + load.full_speed_count // 2,
+            )
             return await measure(group, feed, {"route": received})
 
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from bench.million.load import Load
 from bench.million.options import run
 from bench.million.proxy import time_proxy
-from bench.million.stages import prepared
+from bench.million.stages import prepare_load
 from bench.million.writer import AppendTime, measure_writer, time_appends
 from bench.reports.comparison import table
 from bench.reports.million import SIZES_HEAD, Plan, Size, size_rows
@@ -47,7 +47,7 @@ async def _measure() -> None:
     sizes = []
     for rows in _ROWS:
         plan = replace(million, rows=rows, rate=million.rate * rows // million.rows)
-        load = prepared(plan, scheduled_count, _FULL_SPEED_FACTOR * scheduled_count)
+        load = prepare_load(plan, scheduled_count, _FULL_SPEED_FACTOR * scheduled_count)
         if append_time is None:
             append_time = await time_appends(load, settings.folder)
         for _ in range(settings.rounds):

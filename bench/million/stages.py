@@ -12,8 +12,8 @@ from bench.million.writer import measure_writer, time_appends
 from bench.reports.million import Plan, Round, Stage, stage_rows
 
 
-def prepared(plan: Plan, scheduled_count: int, full_speed_count: int = 0) -> Load:
-    """Return a load whose messages are encoded."""
+def prepare_load(plan: Plan, scheduled_count: int, full_speed_count: int = 0) -> Load:
+    """Encode a load's messages, and exempt them from garbage collection."""
     load = Load(plan, scheduled_count, full_speed_count)
     print(f"Prepared {len(load.shares)} requests of {plan.rows:,}", flush=True)
     gc.freeze()  # a collection would stall the played peers

@@ -93,7 +93,8 @@ async def measure_writer(
         broker = await group.wallet()
         peers, journal = await start_writer(group, load, append_time, is_redundant=True)
         await start_backup(group, copiers=1, own_copier=0, EWALLET_BACKUP_SNAPSHOTS="0")
-        in_progress_max = max(max(_IN_PROGRESS_TRANSFERS, plan.rate) / plan.rows, 2)
+        transfers_max = max(_IN_PROGRESS_TRANSFERS, plan.rate)
+        in_progress_max = max(transfers_max / plan.rows, 2)
 
         async def send(number: int) -> None:
             await until(group, lambda: number - peers.finished() < in_progress_max, "the writer")

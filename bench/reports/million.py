@@ -29,7 +29,7 @@ _GROWTH_S_MAX: Final = 0.5
 _RESEND_S: Final = RESEND_AFTER_MS / 1_000
 """After this long, real proxies and peers would add to the load. The played ones never resend."""
 _CUT_AGE_S_MAX: Final = 3
-_TRUNCATION_S_MAX: Final = 6 + 2 * (PAUSE_S + 1)
+TRUNCATION_S_MAX: Final = 6 + 2 * (PAUSE_S + 1)
 """A part is due after 6 s. It may wait a pause to be noticed, and another for a snapshot. After
 each, the writer collects the snapshots' positions for a second.
 """
@@ -52,7 +52,7 @@ class _Kind(NamedTuple):
 _KINDS: Final = {
     "proxy": _Kind("proxy, with an API key", "proxy", 1),
     "writer": _Kind("writer", "writer", 1, _RESEND_S),
-    "truncation": _Kind("its truncation", "", 0, _TRUNCATION_S_MAX, has_long_cycle=True),
+    "truncation": _Kind("its truncation", "", 0, TRUNCATION_S_MAX, has_long_cycle=True),
     "standby": _Kind("standby", "writer", 1),
     "reader": _Kind("reader", "reader", READERS, _RESEND_S),
     "copier": _Kind("copier, until the cut", "copier", 1, _CUT_AGE_S_MAX),
@@ -235,7 +235,7 @@ def offer_verdict(offered: Round, rounds: Sequence[Round]) -> str:
     rate = offered.plan.rate
     offer = f"**Offered {rate:,} a second in one round,**"
     if misses := _misses([offered], _median_limits(rounds), rate):
-        return f"{offer} {misses}. Any other stage carried its share."
+        return f"{offer} {misses}. All other stages carried their share."
     return f"{offer} each stage carried its share."
 
 
@@ -247,7 +247,7 @@ def _misses(rounds: Sequence[Round], limits: Mapping[str, float], limit_min: flo
         backlogs = _backlogs([each.stages[name] for each in rounds])
         worst_s = max((each.worst_s for each in backlogs), default=0)
         if limit < limit_min:
-            misses.append(f"the {name} stage stops at {_millions(limit)} million")
+            misses.append(f"the {name} stage is limited to {_millions(limit)} million")
         elif not kind.has_long_cycle and any(each.grows for each in backlogs):
             misses.append(f"the backlog of the {name} stage grows")
         elif worst_s > kind.backlog_s_max or worst_s == inf:
@@ -277,8 +277,8 @@ def totals(rounds: Sequence[Round]) -> str:
     nats_network = (clients + 2 * routed) / _REPLICAS  # a routed byte passes two servers
     return (
         f"The writer waited at least {append_ms:.0f} ms for a batch's append."
-        f" The backup service took {joining:.2f} cores to join the tips of {groups} copiers, of"
-        " which one was busy."
+        f" The backup service took {joining:.2f} cores to join the tips of {groups} copiers."
+        " Only one copier was under load."
         " **These totals are computed:**\n\n"
         f"- **The services** keep {cores:.0f} cores busy, receive {_megabytes(http)} of HTTP, and"
         f" write {_megabytes(disks)} to their disks.\n"

@@ -53,7 +53,9 @@ def rounds(*writer_limits: float, backlog: Backlog = STEADY) -> list[Round]:
 
 def test_the_million_is_claimed_only_if_every_stage_reaches_it_in_the_median() -> None:
     assert verdict(rounds(0.9e6, 1.5e6, 1.7e6)).endswith("that of the writer, at 1.50 million.")
-    assert verdict(rounds(0.9e6, 999_999, 1.3e6)).endswith("writer stage stops at 0.99 million.")
+    assert verdict(rounds(0.9e6, 999_999, 1.3e6)).endswith(
+        "writer stage is limited to 0.99 million."
+    )
 
 
 def test_a_growing_backlog_rules_the_million_out() -> None:
@@ -77,7 +79,7 @@ def test_the_release_check_fails_without_a_margin_of_a_half() -> None:
     require_bounds(rounds(1.4e6, 1.5e6, 1.6e6))
     narrow = rounds(1.4e6, 1_499_999, 1.6e6)
     assert "but not with a margin of 1.5 times" in verdict(narrow)
-    with pytest.raises(BenchError, match=r"the writer stage stops at 1\.49 million"):
+    with pytest.raises(BenchError, match=r"the writer stage is limited to 1\.49 million"):
         require_bounds(narrow)
 
 
@@ -99,7 +101,7 @@ def test_a_stage_carries_a_higher_offer_only_within_its_backlog_and_its_limit() 
         return offer_verdict(Round(Plan(rate=1_700_000), stages), rounds(writer_limit))
 
     assert report(STEADY, 1.7e6).endswith("each stage carried its share.")
-    assert "the writer stage stops at 1.69 million" in report(STEADY, 1.69e6)
+    assert "the writer stage is limited to 1.69 million" in report(STEADY, 1.69e6)
     assert "the writer stage lags by up to 1.2 s" in report(Backlog(1, 1, 1.2), 2e6)
 
 
@@ -112,7 +114,10 @@ def arrived(at_s: float) -> int:
 
 def sampled(steps: list[Sample], until_s: float) -> list[Sample]:
     times_s = [tenths / 10 for tenths in range(int(10 * until_s))]
-    return [Sample(at_s, max(n for step_s, n in steps if step_s <= at_s)) for at_s in times_s]
+    return [
+        Sample(at_s, max(step.finished for step in steps if step.at_s <= at_s), arrived(at_s))
+        for at_s in times_s
+    ]
 
 
 def truncation(first_look_s: float, part_s: float, full_speed_part_s: float) -> list[Round]:
@@ -146,6 +151,14 @@ def test_truncation_fails_if_it_is_too_slow_in_either_phase(
     for first_look_s in range(11):
         with pytest.raises(BenchError, match="the truncation stage"):
             require_bounds(truncation(first_look_s, part_s, full_speed_part_s))
+
+
+def test_truncation_that_pauses_without_catching_up_gets_no_credit_for_its_speed() -> None:
+    steps = [Sample(0, 0)]
+    for burst_s in range(7, 60, 12):
+        for part in range(3):
+            steps.append(Sample(burst_s + part / 4, steps[-1].finished + 10))
+    assert truncation_rate(sampled(steps, 60), 30, 150) < 5
 
 
 @pytest.mark.parametrize("last_scheduled", [Sample(34, 140), Sample(23, 100)])
