@@ -15,13 +15,7 @@ from tests.e2e.clients.costs import Cost
 from tests.e2e.clients.draws import check_draws_work
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
 from tests.e2e.clients.watcher import check_reported, watched
-from tests.e2e.cluster import (
-    TAG,
-    WORKING_TREE,
-    Checkout,
-    Cluster,
-    missing_for_docker,
-)
+from tests.e2e.cluster import TAG, WORKING_TREE, Checkout, Cluster
 from tests.e2e.faults import RUN_S_MAX
 from tests.e2e.logs import keep_logs
 from tests.s3.seaweed import new_prefix
@@ -39,13 +33,13 @@ def previous(tmp_path: Path) -> Checkout:
 
 
 @pytest.fixture
-def old_cluster(previous: Checkout) -> Iterator[Cluster]:
-    """Build both releases, and start a cluster of the previous one."""
-    if lack := missing_for_docker():
-        pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
+def old_cluster(previous: Checkout, bucket_access: dict[str, str]) -> Iterator[Cluster]:
+    """Build both releases, and start the previous one. Its backup's bucket has versioning."""
     cluster = Cluster(f"ewallet-e2e-{secrets.token_hex(4)}")
     cluster.partition_count = 2
-    cluster.files = ("docker-compose.yml", str(Path(__file__).with_name("upgrade.yml")))
+    overrides = Path(__file__).with_name("upgrade.yml")
+    cluster.files = ("docker-compose.yml", "deploy/backup.yml", str(overrides))
+    cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
     cluster.build()
     cluster.checkout = previous
     cluster.build()
@@ -118,10 +112,8 @@ async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> N
     assert cost.seen == LATENCY
 
 
-async def upgrade(
-    cluster: Cluster, load: Load, previous: Checkout, bucket_access: dict[str, str]
-) -> None:
-    """Roll, roll back, roll again and finalize. The last roll also moves the backup to a bucket."""
+async def upgrade(cluster: Cluster, load: Load, previous: Checkout) -> None:
+    """Roll, roll back, roll again and finalize."""
     load.bank.count("the previous release, without a fault")
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
@@ -131,8 +123,8 @@ async def upgrade(
     await replace_readers_with_a_slow_rebuild(cluster, load)
     await roll(cluster, load, previous, "roll back")
     await check_draws_work(cluster.url)
-    cluster.files = (*cluster.files, "deploy/backup.yml")
-    cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
+    load.bank.count("the previous release verifies the backup")
+    await asyncio.to_thread(cluster.verify_backup)
     await roll(cluster, load, WORKING_TREE, "roll again")
     await check_draws_work(cluster.url)
     await finalize(cluster, load)
@@ -142,7 +134,6 @@ async def upgrade(
 async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(
     old_cluster: Cluster,
     previous: Checkout,
-    bucket_access: dict[str, str],
     reported_costs: list[tuple[str, Cost]],
 ) -> None:
     cluster = old_cluster
@@ -151,7 +142,7 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     async with connected() as session, watched(cluster) as first, watched(cluster) as second:
         try:
             async with loaded_on_schedule(books, session) as load:
-                await upgrade(cluster, load, previous, bucket_access)
+                await upgrade(cluster, load, previous)
                 await serve_without_a_host(cluster, load)
             await check_draws_work(cluster.url)  # replayed, by the leaders that took over
             await check(session, books)
@@ -164,5 +155,5 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     cluster.await_snapshots()
     cluster.start(*services_on(1))
     cluster.await_ready()
-    cluster.verify_backup()  # its bucket has been in use since before the finalization
+    cluster.verify_backup()  # both releases have written it, in turns
     assert cluster.left_to_do() == []
