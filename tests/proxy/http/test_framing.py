@@ -73,6 +73,13 @@ async def test_an_ambiguously_framed_request_is_rejected_with_all_that_follows(
     assert b"Connection: close\r\n" in responses[0]
 
 
+async def test_an_ambiguously_framed_preflight_is_rejected_too(wallet: HttpWallet) -> None:
+    headers = b"Access-Control-Request-Method: POST\r\nTransfer-Encoding:\r\n"
+    preflight = post(headers, b"").replace(b"POST", b"OPTIONS", 1)
+    responses = (await wallet.exchange(preflight + SECOND)).split(b"HTTP/1.1 ")[1:]
+    assert [response[:3] for response in responses] == [b"400"]
+
+
 @pytest.mark.parametrize(
     "clear",
     [
