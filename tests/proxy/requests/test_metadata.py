@@ -9,6 +9,8 @@ import pytest
 from contracts.limits import BODY_BYTES_MAX, TRANSACTION_BYTES_MAX
 from contracts.memos import memo_of
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
+from proxy.requests.arrow import read_transfers
+from proxy.requests.arrow_limits import ArrowLimits
 from proxy.requests.json_batch import parse_transfers
 from proxy.requests.schemas import parse_transfer
 from proxy.requests.transactions import parse_single_transfer, parse_transaction
@@ -76,6 +78,24 @@ def test_arrow_metadata_counts_towards_the_limit_on_expansion() -> None:
     values = pa.DictionaryArray.from_arrays(pa.array([0] * 1_000, pa.int8()), ["v" * 500])
     table = rows(*[{}] * 1_000).drop_columns("reference").append_column("metadata.k", values)
     assert rejected(stream(table)).kind is BODY_TOO_LARGE
+
+
+@pytest.mark.parametrize("is_encoded", [False, True])
+def test_the_memos_of_an_arrow_batch_may_not_exceed_the_largest_body(*, is_encoded: bool) -> None:
+    limits = ArrowLimits(1_000)
+    row = {"reference": "r" * 140, "metadata.k": "v" * 500}
+    fitting_count = limits.bytes_max // (140 + len("k") + 500)
+
+    def read_rows(count: int) -> int:
+        table = rows(*[row] * count)
+        if is_encoded:
+            table = table.set_column(5, "reference", table["reference"].dictionary_encode())
+        return len(read_transfers(stream(table), PROTOCOL, None, limits=limits).valid)
+
+    assert read_rows(fitting_count) == fitting_count
+    with pytest.raises(Problem) as rejection:
+        read_rows(fitting_count + 1)
+    assert rejection.value.kind is BODY_TOO_LARGE
 
 
 def escaped(value: Any) -> str:
