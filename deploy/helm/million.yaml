@@ -16,7 +16,7 @@ partitions: 64
 
 proxy:
   replicas: 64 # each admits two Arrow requests of a client at a time, so spread the connections
-  extraEnv:
+  extraEnv: # Helm replaces lists: if wallet.yaml has a `proxy.extraEnv`, repeat this entry there
     - {name: EWALLET_ARROW_TRANSFERS, value: "200000"}
   resources:
     requests: {cpu: 300m, memory: 2Gi}
