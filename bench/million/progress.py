@@ -37,7 +37,7 @@ def snapshot_rate(samples: list[Sample], schedule_s: float, scheduled_count: int
 
 
 def truncation_rate(samples: list[Sample], schedule_s: float, _scheduled_count: int) -> float:
-    """Return the items per second that truncation drops while its writer runs at full speed.
+    """Return the items per second that truncation drops after the schedule, until it is done.
 
     It drops parts in a burst, and pauses once it has caught up. At its limit it would never pause,
     so one pause after each burst is left out. The wait after a lone part counts in full.

@@ -100,21 +100,22 @@ async def measure_writer(
             await until(group, lambda: number - peers.finished() < in_progress_max, "the writer")
             peers.send(number)
 
-        oldest_sequence = 0
+        extent = await broker.extent(journal_stream(PARTITION))
+        retained_bytes_max = group.archive.keep_bytes + group.archive.part_bytes
 
         async def watch_truncation() -> None:
-            nonlocal oldest_sequence
+            nonlocal extent
             while True:
-                oldest_sequence = (await broker.extent(journal_stream(PARTITION))).first
                 await asyncio.sleep(_TRUNCATION_POLL_S)
+                extent = await broker.extent(journal_stream(PARTITION))
 
         group.spawn(watch_truncation())
         group.reserve_core("writer")
         gauges = {
             "writer": Gauge(peers.finished),
             "truncation": Gauge(
-                lambda: journal.requests_until(oldest_sequence),
-                is_done=lambda: True,
+                lambda: journal.requests_until(extent.first),
+                is_done=lambda: extent.byte_count <= retained_bytes_max,
                 rate=truncation_rate,
             ),
         }

@@ -120,18 +120,23 @@ def sampled(steps: list[Sample], until_s: float) -> list[Sample]:
     ]
 
 
-def truncation(first_look_s: float, part_s: float, full_speed_part_s: float) -> list[Round]:
+def truncation(
+    first_look_s: float, part_s: float, full_speed_part_s: float, burst_parts_max: float = inf
+) -> list[Round]:
     """A part has 10 requests, and is due once NATS has three."""
     steps = [Sample(0, 0)]
     now_s = first_look_s
-    while now_s < 60:
+    burst_parts = 0
+    while steps[-1].finished < 420 and now_s < 180:
         dropped = steps[-1].finished
-        if arrived(now_s) - dropped > 30:
+        if arrived(now_s) - dropped > 30 and burst_parts < burst_parts_max:
             now_s += part_s if now_s < 30 else full_speed_part_s
             steps.append(Sample(now_s, dropped + 10))
+            burst_parts += 1
         else:
             now_s += 11  # the pause, and the request for the snapshots' positions
-    samples = sampled(steps, 60)
+            burst_parts = 0
+    samples = sampled(steps, min(now_s + 1, 180))
     limit = 200_000 * truncation_rate(samples, 30, 150)
     stage = Stage("truncation", limit, backlog_of(samples, 0.2, 150), {})
     return [Round(Plan(), {"truncation": stage})]
@@ -153,12 +158,11 @@ def test_truncation_fails_if_it_is_too_slow_in_either_phase(
             require_bounds(truncation(first_look_s, part_s, full_speed_part_s))
 
 
-def test_truncation_that_pauses_without_catching_up_gets_no_credit_for_its_speed() -> None:
-    steps = [Sample(0, 0)]
-    for burst_s in range(7, 60, 12):
-        for part in range(3):
-            steps.append(Sample(burst_s + part / 4, steps[-1].finished + 10))
-    assert truncation_rate(sampled(steps, 60), 30, 150) < 5
+@pytest.mark.parametrize("burst_parts_max", [2, 5, 7])
+def test_fast_truncation_fails_if_it_pauses_without_catching_up(burst_parts_max: int) -> None:
+    for first_look_s in range(11):
+        with pytest.raises(BenchError, match="the truncation stage is limited to 0"):
+            require_bounds(truncation(first_look_s, 0.5, 0.5, burst_parts_max))
 
 
 @pytest.mark.parametrize("last_scheduled", [Sample(34, 140), Sample(23, 100)])
