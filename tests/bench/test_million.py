@@ -178,7 +178,12 @@ def test_slow_snapshots_get_no_higher_limit_than_their_speed(per_second: float) 
         began_s = steps[-1].at_s + 1
         work_s = (arrived(began_s) - steps[-1].finished) / per_second
         steps.append(Sample(began_s + work_s, arrived(began_s)))
-    assert 0.8 * per_second < snapshot_rate(sampled(steps, 200), 30, 150) <= per_second
+    samples = sampled(steps, 200)
+    rate = snapshot_rate(samples, 30, 150)
+    assert 0.8 * per_second < rate <= per_second
+    stage = Stage("snapshots", 200_000 * rate, backlog_of(samples, 0.2, 150), {})
+    with pytest.raises(BenchError, match="the snapshots stage is limited"):
+        require_bounds([Round(Plan(), {"snapshots": stage})])
 
 
 def test_latency_leaves_out_the_requests_at_full_speed() -> None:
