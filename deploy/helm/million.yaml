@@ -6,7 +6,7 @@
 # Your wallet.yaml names the image and the bucket. Label fifteen hosts in one zone:
 #
 #   hosts  label                  cores  memory   local NVMe  network
-#   3      ewallet/pool=nats      16     32 GiB   1 TB        25 Gbit/s
+#   3      ewallet/pool=nats      32     32 GiB   1 TB        25 Gbit/s
 #   12     ewallet/pool=services  16     128 GiB  2 TB        10 Gbit/s
 #
 # Volumes and memory are computed for 4 million accounts and 3.6 billion batched transfers: one hour
@@ -50,7 +50,7 @@ copier:
 nats:
   storage: {size: 900Gi} # at the peak, this lasts through 40 minutes without a backup
   resources:
-    requests: {cpu: 14, memory: 28Gi}
+    requests: {cpu: 24, memory: 28Gi}
     limits: {memory: 28Gi}
   goMemLimit: 24GiB # at the peak, all queues are at their limit: 8 GiB together
   nodeSelector: {ewallet/pool: nats}
