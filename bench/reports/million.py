@@ -56,7 +56,7 @@ _KINDS: Final = {
     "standby": _Kind("standby", "writer", 1),
     "reader": _Kind("reader", "reader", READERS, _RESEND_S),
     "copier": _Kind("copier, until the cut", "copier", 1, _CUT_AGE_S_MAX),
-    "snapshots": _Kind("the backup's snapshots", "snapshots", 1, has_long_cycle=True),
+    "snapshots": _Kind("the backup's snapshots", "snapshots", 1),
     "inventory": _Kind("the backup's inventory", "inventory", 1),
     "journal": _Kind("NATS: a journal's three replicas", "nats", 0),
     "route": _Kind("NATS: one route, for all groups", "nats", 0),
