@@ -299,7 +299,7 @@ million: $(DEV)       ## each stage of one group, under its share of a million t
 	$(BIN)/python -m bench.million; status=$$?; $(BIN)/python -m bench.document && exit $$status
 
 .PHONY: release-check
-release-check: $(DEV) ## every long check that is due, or the named ones: make release-check CHECKS="seeds soak"
+release-check: $(DEV) ## every long check that is due, or the named ones: make release-check CHECKS="gate soak"
 	$(BIN)/python .ci/release_check.py $(OPTIONS) $(CHECKS)
 
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements

@@ -72,6 +72,8 @@ class Check(NamedTuple):
 
 _FIRST_SEED: Final = int(VERSION.replace(".", "")) * 10_000
 """Each release gets fresh seeds."""
+_SEEDS_PER_CHECK: Final = 250
+"""A check can't resume, and 1,000 seeds take hours, so they run as four checks."""
 
 _NODE: Final = (fetched("node"), fetched("npm"))
 _S3: Final = fetched("weed")
@@ -155,7 +157,10 @@ CHECKS: Final = {
         ),
     ),
     **{phase: Check(f".ci/run {phase}", needs) for phase, needs in _PHASES.items()},
-    "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
+    **{
+        f"seeds-{number}": Check(f"make sim SEEDS={_SEEDS_PER_CHECK} SEED_START={first}")
+        for number, first in enumerate(range(_FIRST_SEED, _FIRST_SEED + 1000, _SEEDS_PER_CHECK), 1)
+    },
     "disk-faults": Check(
         "make disk-faults",
         (
