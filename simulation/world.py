@@ -164,6 +164,7 @@ class World:
         """The processes that stay out until `bring_back`."""
         self.on_truncated: Callable[[Stream], None] = lambda _stream: None
         self._part_bytes = Random(f"{seed} archive").choice(_PART_BYTES)
+        self._damaged_parts: set[Path] = set()
         self.storage_faults = StorageFaults(Random(f"{seed} storage"), self.faults, self.crash)
         loop.delay_s = self.storage_faults.delay_s
         self._server_count = 0
@@ -528,10 +529,14 @@ class World:
         return processes
 
     def _damage_archive(self, folder: Path, rng: Random) -> None:
-        """Flip a bit in an archived part, which its parity repairs."""
-        damaged = damage(folder, rng, ["flipped"])
+        """Flip a bit in an archived part, which its parity repairs.
+
+        No part is damaged twice, because a second flip could hit the parity that the first needs.
+        """
+        damaged = damage(folder, rng, ["flipped"], exclude=self._damaged_parts)
         if damaged is not None:
             how, file = damaged
+            self._damaged_parts.add(file)
             self.faults[f"archived part {how}"] += 1
             self.trace.record(f"{file.relative_to(folder.parent)} is {how}")
 

@@ -1,7 +1,7 @@
 """Corrupts storage files during a run, and verifies the intact ones afterwards."""
 
 import shutil
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from random import Random
 
@@ -17,10 +17,14 @@ from writer.core.snapshot import load_state
 
 
 def damage(
-    folder: Path, rng: Random, kinds: Sequence[str] = ("flipped", "truncated", "deleted")
+    folder: Path,
+    rng: Random,
+    kinds: Sequence[str] = ("flipped", "truncated", "deleted"),
+    exclude: Collection[Path] = (),
 ) -> tuple[str, Path] | None:
     """Flip a bit in, truncate or delete a random file. Return how and which; None if no files."""
-    files = sorted(file for file in folder.glob("*/*") if file.is_file() and file.stat().st_size)
+    candidates = set(folder.glob("*/*")).difference(exclude)
+    files = sorted(file for file in candidates if file.is_file() and file.stat().st_size)
     if not files:
         return None
     file, how = rng.choice(files), rng.choice(kinds)
