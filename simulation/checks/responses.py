@@ -71,6 +71,8 @@ class Responses:
             books = self._auditor.books
             key = terms.from_account_id, terms.transaction_id
             paid = refundable(books, key) if may_refund(books, command.caller, key) else ()
+            if books.is_used((command.from_account_id, command.transaction_id)):
+                paid = ()  # a restored refund keeps its outcome, even if the original came later
             self._originals.setdefault(as_sent(command), paid)
 
     def take(self, response: ClientResponse) -> None:
