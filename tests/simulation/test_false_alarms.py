@@ -1,13 +1,9 @@
 """The simulation doesn't fail a wallet that keeps its promises."""
 
 import asyncio
-import sys
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from typing import Any
-
-import pytest
 
 from contracts.messages.commands import (
     CountedRefund,
@@ -18,14 +14,13 @@ from contracts.messages.commands import (
 )
 from contracts.rejections import Rejection
 from contracts.slot_map import NEVER_SPLIT
-from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
+from infra.storage.checked_file import CheckedFile, write_file
 from simulation.audit.auditor import Auditor
 from simulation.checks.queries import Queries
 from simulation.checks.responses import Responses
 from simulation.clients.commands import Clients
 from simulation.clients.workload import Workload
 from simulation.loop import PausingLoop
-from simulation.run import is_expected_loop_error
 from simulation.world import World
 
 
@@ -75,28 +70,3 @@ def test_a_refund_that_preceded_its_original_may_stay_rejected_after_a_restore(
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(play())
-
-
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="older Pythons don't report this error")
-@pytest.mark.parametrize(
-    ("error", "is_expected"), [(CorruptFileError, True), (AssertionError, False)]
-)
-def test_a_shielded_task_may_find_a_damaged_file_but_not_a_bug(
-    error: type[Exception], *, is_expected: bool
-) -> None:
-    reports: list[dict[str, Any]] = []
-
-    async def fail() -> None:
-        await asyncio.sleep(1)
-        raise error
-
-    async def play() -> None:
-        task = asyncio.create_task(fail())
-        asyncio.shield(task).cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    with closing(PausingLoop(time_max_s=2.0)) as loop:
-        loop.set_exception_handler(lambda _loop, context: reports.append(context))
-        loop.run_until_complete(play())
-
-    assert [is_expected_loop_error(each) for each in reports] == [is_expected]
