@@ -81,9 +81,9 @@ class PartitionWriter:
         leader = self.leader
         if leader is None:
             self.snapshots.renew(self._standby.replayed)
-        elif leader.machine.tip == leader.durable:
+        elif leader.is_state_durable:
             self.snapshots.renew(DurableState(leader.machine, leader.journal_sequence))
-        else:  # a frame is in flight
+        else:
             self.snapshots.renew(None)
 
     async def run(self) -> None:
