@@ -73,6 +73,8 @@ class Projection:
         """Resume from `state`, adding rows to `memtable`."""
         self.cursor = state.cursor
         """The position in the journal after the newest frame that was applied."""
+        self.is_partial = False
+        """Whether that frame failed halfway. Other tasks may still run before the reader exits."""
         self.lineage = state.lineage
         self.anchors = Anchors(state.anchors or ())
         self.at_ms = state.at_ms
@@ -137,6 +139,7 @@ class Projection:
         accounts may be left out.
         """
         assert frame.first_sequence + frame.count == cursor.tip.sequence + 1, "the cursor follows"
+        self.is_partial = True
         if not self.cursor.tip.sequence:  # this is the journal's first frame
             self.lineage = Lineage(genesis_hash=frame.prev_hash)
         self.cursor = cursor  # before the events, because `_partition_split` records the cursor
@@ -152,6 +155,7 @@ class Projection:
         if not only_closes(frame):
             self.active_ms = self.at_ms
             self.active_sequence = cursor.tip.sequence
+        self.is_partial = False
         return results
 
     def _apply_events(

@@ -29,6 +29,7 @@ _T = TypeVar("_T")
 
 def dump_state(projection: Projection) -> Iterator[bytes]:
     """Return the current state as chunks, which a thread may read while the projection advances."""
+    assert not projection.is_partial, "the last frame was applied only in part"
     state = State(
         cursor=projection.cursor,
         at_ms=projection.at_ms,
