@@ -72,12 +72,17 @@ class Liveness:
 
         The fault that delays a try may still begin, and takes a queue away for so long that other
         payments time out or expire too. In that case, payments must complete once it has ended.
+
+        Running writers follow a clock jump slowly, so it may reach the journals only when a newer
+        writer takes over. That expires the reservations in flight, but the next ones must hold.
         """
         sent_at_s = self._world.now_s()
         results = await self._clients.send_all(self._transfers("new"))
         rejections = {each.rejection for each in results if each.rejection is not None}
         delay_ends_at_s = self._fault_schedule.delay_ends_at_s
-        if rejections and rejections <= _CAUSED_BY_DELAY and delay_ends_at_s > sent_at_s:
+        may_be_delayed = rejections <= _CAUSED_BY_DELAY and delay_ends_at_s > sent_at_s
+        may_span_jump = rejections == {Rejection.HOLD_EXPIRED} and self._world.jumped_forward_s > 0
+        if rejections and (may_be_delayed or may_span_jump):
             await asyncio.sleep(max(0.0, delay_ends_at_s - self._world.now_s()))
             results = await self._clients.send_all(self._transfers("after-delay"))
         for result in results:
