@@ -14,7 +14,7 @@ from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.history.stored_cuts import store_cut
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from infra.backup.timeline import Bookmark, store_bookmark
+from infra.backup.timeline import Bookmark, cut_name, store_bookmark
 from infra.broker.slot_map import encode_slot_map
 from infra.recovery.divergence import why_left_behind
 from tests.ewallet.backup.backup_world import PARTITIONS
@@ -129,3 +129,22 @@ async def test_a_writer_reports_that_a_restore_would_miss_the_newest_cut(
         assert "A restore would not find the newest cut" in await faults_after(5)
         location.faults.clear()
         assert await faults_after(1) == ""
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["pruned", "lost"])
+async def test_a_service_tells_lost_cuts_from_pruned_ones_even_if_the_newest_is_unreadable(
+    wallet: GrowingWallet, location: MarkedFolder, *, is_lost: bool
+) -> None:
+    async with wallet.cut_writer(location) as service:
+        assert await service.advance()
+        timeline = stored(location).cut.timeline
+        for _ in range(2):  # each new service stores a full cut, and the second prunes cut 1
+            await store_cuts(wallet, location, 1)
+        assert not (location.path / cut_name(timeline, 1)).exists()
+        (location.path / cut_name(timeline, 3)).write_bytes(b"damaged")
+        if is_lost:
+            (location.path / cut_name(timeline, 2)).unlink()
+
+        assert await service.advance()
+        assert service.loss_count == int(is_lost)
+    assert await backed_up(location) == wallet.count
