@@ -74,7 +74,7 @@ class Projection:
         self.cursor = state.cursor
         """The position in the journal after the newest frame that was applied."""
         self.is_partial = False
-        """Whether that frame failed halfway. Other tasks may still run before the reader exits."""
+        """Whether that frame failed halfway. Other tasks may run before the partition stops."""
         self.lineage = state.lineage
         self.anchors = Anchors(state.anchors or ())
         self.at_ms = state.at_ms

@@ -176,6 +176,8 @@ class Flusher:
         # Hurry the previous flush, and wait for it. This backpressure keeps the memtable bounded.
         self._is_urgent.set()
         await self._snapshotter.written()
+        if self._projection.is_partial:
+            return  # the partition is stopping, and a restart replays from the last snapshot
 
         tip, stream_sequence = self._projection.cursor
         parts = self._memtable.begin_flush()
