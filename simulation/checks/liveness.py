@@ -11,6 +11,7 @@ from random import Random
 from typing import Final
 
 from contracts.coordination import Coordination
+from contracts.limits import RESERVATION_MS
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.queries import AccountQuery
 from contracts.rejections import Rejection
@@ -74,14 +75,15 @@ class Liveness:
         payments time out or expire too. In that case, payments must complete once it has ended.
 
         Running writers follow a clock jump slowly, so it may reach the journals only when a newer
-        writer takes over. That expires the reservations in flight, but the next ones must hold.
+        writer takes over. That expires the reservations in flight, but the next ones must last.
         """
         sent_at_s = self._world.now_s()
         results = await self._clients.send_all(self._transfers("new"))
         rejections = {each.rejection for each in results if each.rejection is not None}
         delay_ends_at_s = self._fault_schedule.delay_ends_at_s
         may_be_delayed = rejections <= _CAUSED_BY_DELAY and delay_ends_at_s > sent_at_s
-        may_span_jump = rejections == {Rejection.HOLD_EXPIRED} and self._world.jumped_forward_s > 0
+        has_jumped_far = 1_000 * self._world.jumped_forward_s >= RESERVATION_MS
+        may_span_jump = has_jumped_far and rejections == {Rejection.HOLD_EXPIRED}
         if rejections and (may_be_delayed or may_span_jump):
             await asyncio.sleep(max(0.0, delay_ends_at_s - self._world.now_s()))
             results = await self._clients.send_all(self._transfers("after-delay"))
