@@ -20,7 +20,7 @@ from bench.reports.comparison import (
     speed_plot,
     speed_text,
 )
-from bench.reports.estimates import LIVE_HEAD, PAIRS_HEAD, Pairs, pairs_row
+from bench.reports.estimates import LIVE_HEAD, Pairs, pairs_row
 from bench.reports.fairness import (
     FAIRNESS_HEAD,
     FLOODS_HEAD,
@@ -172,10 +172,6 @@ def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     }
 
 
-def _paired(run: str, summaries: Sequence[Pairs]) -> dict[str, str]:
-    return {"paired": f"{run}\n\n{markdown(PAIRS_HEAD, map(pairs_row, summaries))}"}
-
-
 def _million(run: str, summaries: Sequence[Round]) -> dict[str, str]:
     plan = summaries[0].plan
     rounds = [each for each in summaries if each.plan == plan]
@@ -267,7 +263,6 @@ KINDS: Final = {
     "contention": Kind(Cost, _contention, {}),
     "live": Kind(Pairs, _live, {}),
     "sharding": Kind(Cost, _sharding, {}),
-    "paired": Kind(Pairs, _paired, {}),
     "million": Kind(round_of, _million, {}),
     "sizes": Kind(Size, _sizes, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
