@@ -1,7 +1,8 @@
 """A wallet installed by the Helm chart, in its own namespace of the current kubectl context.
 
 `make k8s` needs Docker, kubectl, and a disposable cluster of three nodes whose node ports this
-machine can reach. These variables adapt it to that cluster; `{}` stands for the image or the node:
+machine can reach. The tests claim about 40 volumes in all, so without a provisioner, create 20 on
+each node. These variables adapt the tests to the cluster; `{}` stands for the image or the node:
 
 - K8S_HOST: an address of this machine that pods can reach, for the tests' S3 server
 - K8S_LOAD_IMAGE: a command that makes the image available to the nodes, such as `docker push {}`
