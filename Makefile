@@ -12,6 +12,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 RUN    := $(VENV)/.installed
 DEV    := $(VENV)/.installed-dev
+ARROW  := $(VENV)/.installed-arrow
 PYC    := $(VENV)/.compiled
 SITE   := .tools/site/.installed
 TS     := clients/typescript
@@ -224,7 +225,7 @@ stale-reads: $(DEV)   ## provoke stale reads on such a cluster, with one and fou
 	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 4 $(OPTIONS)
 
 .PHONY: disk-faults
-disk-faults: $(DEV)   ## power cuts and frozen disks under one wallet; needs root, FUSE, and mkfs for ext4, XFS and Btrfs
+disk-faults: $(DEV)   ## power cuts, frozen and full disks under one wallet; needs root, FUSE, and mkfs for ext4, XFS and Btrfs
 	unshare --mount $(BIN)/pytest -m external tests/disks $(OPTIONS)
 
 .PHONY: churn
@@ -291,12 +292,25 @@ aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a l
 	$(BIN)/python -m bench.recovery
 	$(BIN)/python -m bench.document
 
-.PHONY: million
-million: $(DEV)       ## each stage of one group, under its share of a million transfers a second
-	$(BIN)/python -m bench.million.check
-	$(BIN)/python -m bench.million.sizes
+.PHONY: million million-all group
+$(ARROW): $(RUN) requirements/arrow.txt
+	$(PIP) --require-hashes -r requirements/arrow.txt
+	touch $@
+
+million: $(ARROW)     ## 20 million transfers through a whole wallet, in a few minutes: make million OPTIONS="--load hard"
+	$(BIN)/python -m bench.million $(OPTIONS)
+
+million-all: $(ARROW) ## all three loads of `make million`, written into docs/benchmarks.md
+	$(BIN)/python -m bench.million --load standard $(OPTIONS)
+	$(BIN)/python -m bench.million --load long $(OPTIONS)
+	$(BIN)/python -m bench.million --load hard $(OPTIONS)
+	$(BIN)/python -m bench.document
+
+group: $(DEV)         ## each stage of one group among 64, under its share of a million transfers a second
+	$(BIN)/python -m bench.group.check
+	$(BIN)/python -m bench.group.sizes
 	@# A missed bound fails the target, but is published too.
-	$(BIN)/python -m bench.million; status=$$?; $(BIN)/python -m bench.document && exit $$status
+	$(BIN)/python -m bench.group; status=$$?; $(BIN)/python -m bench.document && exit $$status
 
 .PHONY: release-check
 release-check: $(DEV) ## every long check that is due, or the named ones: make release-check CHECKS="gate soak"

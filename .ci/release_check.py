@@ -251,9 +251,14 @@ CHECKS: Final = {
         ),
     ),
     "million": Check(
-        "make million",
+        "make million-all",
+        (prerequisites.room_for_the_million,),
+        subject=(*_BATCHES, *_STORAGE, "bench/million", "bench/reports/million.py"),
+    ),
+    "group": Check(
+        "make group",
         (prerequisites.disk_space,),
-        subject=(*_BATCHES, *_STORAGE, "bench/million*", "bench/reports/million.py"),
+        subject=(*_BATCHES, *_STORAGE, "bench/group", "bench/reports/group.py"),
     ),
 }
 

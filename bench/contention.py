@@ -9,9 +9,10 @@ Each case gets a fresh wallet of four partitions, whose accounts have no overdra
 
 Arrow batches of 100,000 are sent one at a time, because concurrent batches have no order. Pending
 transfers are retried, and that time counts. Exits with 0 if no transfer was rejected, and every
-balance was right.
+balance was right. Only a run without `--baseline` writes a result file.
 """
 
+import argparse
 import math
 import sys
 import tempfile
@@ -32,7 +33,7 @@ from bench.rig.costs import BATCH_TRANSFERS, Cost, cost_of
 from bench.rig.signals import exit_on_signals
 from bench.rig.usage import usage_when_idle
 from bench.rig.wallet import wallet
-from bench.settings import BenchError, Settings, read_settings, take_no_arguments
+from bench.settings import BenchError, Settings, read_settings
 
 DEFAULTS: Final = Settings(rounds=2, transfers=200_000)
 _PARTITIONS: Final = 4
@@ -48,23 +49,37 @@ class Case(StrEnum):
 
 
 def main() -> int:
-    take_no_arguments(__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--baseline", type=Path, help="another checkout's `ewallet`, to measure in turn"
+    )
+    baseline = parser.parse_args().baseline
     exit_on_signals()
     try:
-        _run(read_settings(default=DEFAULTS))
+        _run(read_settings(default=DEFAULTS), baseline)
     except BenchError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     return 0
 
 
-def _run(settings: Settings) -> None:
+def _run(settings: Settings, baseline: Path | None) -> None:
     if settings.transfers < 1 or settings.accounts < HOT_ACCOUNTS + 2:
         raise BenchError(f"BENCH_TRANSFERS must be >= 1, and BENCH_ACCOUNTS >= {HOT_ACCOUNTS + 2}")
     description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
-    costs = [_measure(settings, seed, case) for seed in range(settings.rounds) for case in Case]
+    programs = [None] if baseline is None else [None, baseline.absolute()]
+    costs = [
+        _measure(settings, seed, case, program)
+        for seed in range(settings.rounds)
+        for case in Case
+        for program in programs
+    ]
     summaries = medians(costs)
     print(f"\nCPU microseconds each\n{table(COSTS_HEAD, map(cost_row, summaries))}")
+    if baseline is not None:
+        return
     path = write_document(
         "contention",
         "bench.contention",
@@ -77,8 +92,9 @@ def _run(settings: Settings) -> None:
     print(f"\nNo transfer was rejected, and every balance is right. Written to {path}")
 
 
-def _measure(settings: Settings, seed: int, case: Case) -> Cost:
+def _measure(settings: Settings, seed: int, case: Case, baseline: Path | None) -> Cost:
     """Measure one case. Raise BenchError if a transfer is rejected, or a balance is wrong."""
+    title = case if baseline is None else f"{case}, baseline"
     is_hot = case is not Case.WELL_FUNDED
     ids = accounts.account_ids(settings.accounts)
     funds_minor = [_FUNDS_MINOR] * len(ids)
@@ -90,9 +106,9 @@ def _measure(settings: Settings, seed: int, case: Case) -> Cost:
         funds_minor[:HOT_ACCOUNTS] = [_FUNDS_MINOR] * HOT_ACCOUNTS
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as folder,
-        wallet(Path(folder), _PARTITIONS) as running,
+        wallet(Path(folder), _PARTITIONS, baseline) as running,
     ):
-        print(f"{case} (`ewallet up` is process {running.root_pids[0]})", flush=True)
+        print(f"{title} (`ewallet up` is process {running.root_pids[0]})", flush=True)
         path = Path(folder) / "accounts.txt"
         accounts.write_accounts(path, [ids])
         accounts.open_with_funds(running.base_url, ids, funds_minor)
@@ -109,7 +125,7 @@ def _measure(settings: Settings, seed: int, case: Case) -> Cost:
             is_hot=is_hot,
         )
         used = usage_when_idle(running) - before
-        result.require_success(case)
+        result.require_success(title)
         assert result.moved_minor is not None  # noqa: S101 - a load of batches reports it
         accounts.check_books(
             [*ids, accounts.TREASURY],
@@ -117,7 +133,7 @@ def _measure(settings: Settings, seed: int, case: Case) -> Cost:
             after=accounts.list_balances(running.base_url),
             moved=[*result.moved_minor, 0],
         )
-    return cost_of(case, used, result, BATCH_TRANSFERS)
+    return cost_of(title, used, result, BATCH_TRANSFERS)
 
 
 if __name__ == "__main__":

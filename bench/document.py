@@ -10,7 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from msgspec import convert
+
 from bench.loads.workloads import WORKLOADS
+from bench.million.plan import LOADS
+from bench.reports import million
 from bench.reports.cluster import CLUSTER_HEAD, PaymentCost, cluster_row
 from bench.reports.comparison import (
     PEER,
@@ -29,9 +33,7 @@ from bench.reports.fairness import (
     fairness_row,
     flood_rows,
 )
-from bench.reports.history import history_cells
-from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
-from bench.reports.million import (
+from bench.reports.group import (
     SIZES_HEAD,
     STAGES_HEAD,
     Round,
@@ -43,6 +45,8 @@ from bench.reports.million import (
     totals,
     verdict,
 )
+from bench.reports.history import history_cells
+from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
 from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_rows
 from bench.reports.scale import (
     CAPACITY_HEAD,
@@ -53,6 +57,7 @@ from bench.reports.scale import (
     scale_rows,
 )
 from bench.reports.sharding import COSTS_HEAD, cost_row
+from bench.rig import machine
 from bench.rig.costs import Cost
 from bench.settings import BenchError, Tuning, read_settings, take_no_arguments
 
@@ -77,34 +82,69 @@ def main() -> int:
     """Return the exit status: 1 when there is no measurement or a marker is missing."""
     take_no_arguments(__doc__)
     try:
-        files = {path: path.read_text() for path in (DOCUMENT, *ELSEWHERE.values())}
-        measured = newest_of_each_kind(read_settings().results)
-        for name, document in measured.items():
-            kind = KINDS[name]
-            summaries = [kind.summary(**each) for each in document["summaries"]]
-            for marker, content in kind.texts(run_line(document), summaries).items():
-                path = ELSEWHERE.get(marker, DOCUMENT)
-                files[path] = replaced(files[path], marker, content)
-            for picture, draw in kind.pictures.items():
-                files[IMAGES / f"{picture}.svg"] = draw(summaries)
+        _write_documents(read_settings().results)
     except BenchError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
-    for path, content in files.items():
-        path.write_text(content)
-    print(f"Written: the results of {', '.join(measured)}")
     return 0
 
 
+def _write_documents(results: Path) -> None:
+    measured = newest_of_each_kind(results)
+    whole_wallets = whole_wallet_texts(results)
+    if not measured and not whole_wallets:
+        raise BenchError(f"{results} holds no measurements: run `make bench` first")
+    files = {path: path.read_text() for path in (DOCUMENT, *ELSEWHERE.values())}
+    for marker, content in whole_wallets.items():
+        files[DOCUMENT] = replaced(files[DOCUMENT], marker, content)
+    for name, document in measured.items():
+        kind = KINDS[name]
+        summaries = [kind.summary(**each) for each in document["summaries"]]
+        for marker, content in kind.texts(run_line(document), summaries).items():
+            path = ELSEWHERE.get(marker, DOCUMENT)
+            files[path] = replaced(files[path], marker, content)
+        for picture, draw in kind.pictures.items():
+            files[IMAGES / f"{picture}.svg"] = draw(summaries)
+    for path, content in files.items():
+        path.write_text(content)
+    print(f"Written: the results of {', '.join([*measured, *whole_wallets])}")
+
+
 def newest_of_each_kind(results: Path) -> dict[str, dict[str, Any]]:
-    """Return the last measurement of each kind. Raise BenchError if there is none at all."""
+    """Return the last measurement of each kind."""
     measured = {}
     for kind in KINDS:
         if paths := sorted(results.glob(f"{kind}-2*.json")):  # names end with the time
             measured[kind] = json.loads(paths[-1].read_text())
-    if not measured:
-        raise BenchError(f"{results} holds no measurements: run `make bench` first")
     return measured
+
+
+def whole_wallet_texts(results: Path) -> dict[str, str]:
+    """Return the text for each marker of `bench.million`, whose tables join several commands.
+
+    They show the last measurement of each load, and the last comparison of each subject on the
+    standard load. A run with other sizes than its load's is not published.
+    """
+    loads = {}
+    comparisons = {}
+    for path in sorted(results.glob(f"{million.RESULT_KIND}-2*.json")):
+        document = json.loads(path.read_text())
+        measured = convert(document["measurement"], million.Measurement)
+        plan = measured.plan
+        about = f"{run_line(document)} With {million.settings_text(measured)}."
+        if million.is_plain(plan):
+            loads[plan.load] = measured, about
+        if measured.baseline_runs and plan.has_whole_load and plan.load == "standard":
+            subject, head, rows = million.comparison(measured)
+            comparisons[subject] = f"**{subject}.** {about}\n\n{markdown(head, rows)}"
+    texts = {}
+    if names := [name for name in LOADS if name in loads]:
+        figures = markdown(["", *names], million.load_rows([loads[name][0] for name in names]))
+        lines = "\n".join(f"- **{name}:** {loads[name][1]}" for name in names)
+        texts["million"] = f"{figures}\n\n{lines}"
+    if comparisons:
+        texts["million-baseline"] = "\n\n".join(comparisons[each] for each in sorted(comparisons))
+    return texts
 
 
 def headline(summaries: Sequence[Summary]) -> str:
@@ -172,12 +212,12 @@ def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     }
 
 
-def _million(run: str, summaries: Sequence[Round]) -> dict[str, str]:
+def _group(run: str, summaries: Sequence[Round]) -> dict[str, str]:
     plan = summaries[0].plan
     rounds = [each for each in summaries if each.plan == plan]
     offers = [offer_verdict(each, rounds) for each in summaries if each.plan != plan]
     stages = markdown(STAGES_HEAD, stage_rows(rounds))
-    return {"million": "\n\n".join([run, stages, verdict(rounds), *offers, totals(rounds)])}
+    return {"group": "\n\n".join([run, stages, verdict(rounds), *offers, totals(rounds)])}
 
 
 def _sizes(run: str, summaries: Sequence[Size]) -> dict[str, str]:
@@ -214,10 +254,9 @@ class Kind(NamedTuple):
 
 def run_line(document: dict[str, Any]) -> str:
     """Return a one-line description of a run and its machine."""
-    machine, settings = document["machine"], document["settings"]
+    settings = document["settings"]
     transfers = settings.get("transfers", 0)
     streams = f" {transfers:,} transfers in each load of Arrow streams," if transfers else ""
-    versions = "".join(f" {each}," for each in machine.get("versions", {}).values())
     rounds = "1 round" if settings["rounds"] == 1 else f"{settings['rounds']} rounds"
     tuning = settings.get("peer_tuning")
     variable = f"BENCH_PEER_TUNING={Tuning(*tuning)} " if tuning else ""
@@ -225,9 +264,7 @@ def run_line(document: dict[str, Any]) -> str:
         rounds += f" of {settings['seconds']} s"
     return (
         f"`{variable}{document['program']}` on {document['release']}: {rounds},{streams}"
-        f" {settings['accounts']:,} accounts; {machine['cpu']}, {machine['cores']} cores,"
-        f" {machine['kernel']}, {machine['python']},{versions}"
-        f" {machine['filesystem']}, {machine['fsync_us']:.0f} µs per fsync."
+        f" {settings['accounts']:,} accounts; {machine.summary(document['machine'])}."
     )
 
 
@@ -263,7 +300,7 @@ KINDS: Final = {
     "contention": Kind(Cost, _contention, {}),
     "live": Kind(Pairs, _live, {}),
     "sharding": Kind(Cost, _sharding, {}),
-    "million": Kind(round_of, _million, {}),
+    "group": Kind(round_of, _group, {}),
     "sizes": Kind(Size, _sizes, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),

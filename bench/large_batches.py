@@ -19,8 +19,8 @@ import numpy as np
 import pyarrow as pa
 
 from bench.loads import accounts
-from bench.memory import peak_mib
 from bench.reports.comparison import table
+from bench.rig.cpu import peak_mib
 from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import pids_of, wallet
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments

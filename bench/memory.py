@@ -6,7 +6,6 @@ Last, the wallet replays its journals from the start. The run fails if a process
 the Helm chart, or if the other client gets 503 or 504.
 """
 
-import re
 import shutil
 import sys
 import tempfile
@@ -23,6 +22,7 @@ from bench.loads import accounts, hostile
 from bench.loads.accounts import Headers
 from bench.loads.wrk import require_wrk, run_wrk
 from bench.reports.fairness import Sample
+from bench.rig.cpu import peak_mib
 from bench.rig.processes import Running
 from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import LOG, new_key, pids_of, wallet, wallet_with_a_key
@@ -112,12 +112,6 @@ def _check_peaks(phase: str, running: Running) -> list[str]:
         for role, limit in LIMITS_MIB.items()
         if peaks[role] > limit
     ]
-
-
-def peak_mib(pid: int) -> int:
-    """Return the most memory that a process has had resident."""
-    [kibibytes] = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
-    return int(kibibytes) // 1_024
 
 
 if __name__ == "__main__":

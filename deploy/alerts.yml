@@ -50,6 +50,19 @@ groups:
           summary: Partition {{ $labels.partition }} has no reader.
           runbook_url: docs/operate/runbook.md#ewalletnoreader
 
+      - alert: EwalletProcessRestarting
+        # A restart changes `process`, so this counts how often a role's newest start on a host has moved.
+        # The running maximum doesn't fall back to an older process that shares the host. A rollout and
+        # its rollback count twice. Kubernetes restarts a container every five minutes at the slowest.
+        expr: |
+          changes(max by (job, namespace, service, role, host) (
+            max_over_time(ewallet_process_start_time_seconds[30m])
+          )[30m:30s]) > 4
+        labels: {severity: critical}
+        annotations:
+          summary: A {{ $labels.role }} process on {{ $labels.host }} has restarted at least {{ $value }} times in 30 minutes.
+          runbook_url: docs/operate/runbook.md#ewalletprocessrestarting
+
       - alert: EwalletTransfersFailing
         expr: |
           sum by (job, namespace) (

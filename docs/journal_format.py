@@ -10,10 +10,11 @@ from msgspec import Struct, structs
 from msgspec import inspect as types
 
 from contracts.coordination import Coordination, Sides, Step
+from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, LARGE_BATCH_TRANSFERS_MAX
 from contracts.messages.batches import COMPLETED, DEFERRED, DUPLICATE, SENT
 from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.events import Event
-from contracts.messages.frames import JournalFrame
+from contracts.messages.frames import JournalFrame, NarrowDecidedBatch
 from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
 
@@ -49,11 +50,23 @@ these records between the first one and the frames, which follow the base:
 
 ## The hash chain
 
-A frame is one byte for its encoding, followed by a MessagePack array: 1 is an `EventFrame`, 2 a
-`DecidedBatch` and 3 a `ReceivedBatch`. Its hash is the BLAKE2b-256 of all its bytes. Each frame has
-the previous frame's hash as `prev_hash`. The first has the hash of the text `ewallet journal NAME`,
-where the name is the partition's number, or `c0` for the coordinator. Sequences count events from 1
-without gaps, times never decrease, and only a frame that begins with `EpochOpened` raises the epoch.
+A frame is one byte, followed by a MessagePack array. That byte says which struct the array is, and
+which function hashes the frame. The hash has 32 bytes, and covers the first byte too.
+
+| struct | hashed with BLAKE2b-256 | hashed with [BLAKE3](https://github.com/BLAKE3-team/BLAKE3-specs), since format 14 |
+|---|---|---|
+| `EventFrame` | 1 | 17 |
+| `DecidedBatch` | 2 | 18 |
+| `ReceivedBatch` | 3 | 19 |
+| `NarrowDecidedBatch` | | 21 |
+
+Each frame has the previous frame's hash as `prev_hash`. For example, a frame that begins with 17 and
+follows one that begins with 1 has a BLAKE2b hash as its `prev_hash`, and is itself hashed with BLAKE3.
+A journal may change between the two functions several times, so go by each frame's first byte.
+
+The first frame's `prev_hash` is the BLAKE2b-256 of the text `ewallet journal NAME`, where the name is
+the partition's number, or `c0` for the coordinator. Sequences count events from 1 without gaps, times
+never decrease, and only a frame that begins with `EpochOpened` raises the epoch.
 
 ## Formats
 
@@ -66,6 +79,10 @@ Format 12, of release 2.2, added the terms `Draw`, `@` in account ids, and trans
 transfers. A draw's events list the transfers from its sources like any others.
 
 Format 13, of release 2.4, added `LocalPeriod`, which gives a spending limit a UTC offset.
+
+Format 14, of release 2.6, added BLAKE3 and `NarrowDecidedBatch`. Writers hash all their frames with
+BLAKE3, but the frames of a split keep BLAKE2b. A `NarrowDecidedBatch` means the same as a
+`DecidedBatch`. It may have up to {LARGE_BATCH_TRANSFERS_MAX:,} transfers instead of {BATCH_FRAME_TRANSFERS_MAX:,}. No frame of any format exceeds 1 MiB.
 
 ## Splits
 
@@ -111,7 +128,7 @@ Tags, numbers and the order of fields never change.
 def journal_format_page() -> str:
     """Return the page."""
     found: dict[type[Struct], types.StructType] = {}
-    for kind in (*get_args(JournalFrame), *get_args(Event)):
+    for kind in (*get_args(JournalFrame), NarrowDecidedBatch, *get_args(Event)):
         _collect(types.type_info(kind), found)
     ordered = sorted(found.values(), key=lambda each: -1 if each.tag is None else int(each.tag))
     enums = (AccountStatus, Period, Coordination, Step, Sides, Rejection)

@@ -1,6 +1,6 @@
 """Check a backup's hash chains and recompute its balances, without any code of the wallet.
 
-    pip install msgspec
+    pip install blake3 msgspec
     python examples/audit_backup.py wallet.backup
 
 It follows docs/reference/journal-format.md, and prints each account's balance in minor units.
@@ -15,11 +15,13 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
+from blake3 import blake3
 from msgspec import msgpack
 
 MAGIC = b"ewallet backup 1\n"
 FRAME, END, COORDINATOR = 2, 3, 1_024
-EVENTS, DECIDED = 1, 2
+EVENTS, DECIDED, NARROW_DECIDED = 1, 2, 5
+WITH_BLAKE3 = 16
 COMPLETED, SENT = 0, 254
 PARTITION_SPLIT = 70
 
@@ -51,19 +53,26 @@ def frames(file: bytes) -> Iterator[tuple[int, list[Any]]]:
                         tips[name] = tips.get(str(partition % former_count), b"")  # its parent's
             if fields[2] != tips[name]:
                 sys.exit(f"The chain of partition {name} is broken before sequence {fields[1]}.")
-            tips[name] = digest(data)
-            yield data[0], fields
+            tips[name] = blake3(data).digest() if data[0] > WITH_BLAKE3 else digest(data)
+            yield data[0] % WITH_BLAKE3, fields
     ends = json.loads(body)["journals"]
     if tips != {name: bytes.fromhex(end["hash"]) for name, end in ends.items() if end["frames"]}:
         sys.exit("The chains don't lead to the ends that the backup records.")
 
 
-def rows(batch: list[Any], outcomes: list[Any]) -> Iterator[tuple[str, str, int, int]]:
+def integers(column: bytes, count: int) -> tuple[int, ...]:
+    """Return a column's `count` integers, each of which has 1, 2, 4 or 8 bytes."""
+    kind = {1: "B", 2: "H", 4: "I", 8: "Q"}[len(column) // count]
+    return struct.unpack(f"<{count}{kind}", column)
+
+
+def rows(
+    batch: list[Any], outcomes: list[Any], *, is_narrow: bool = False
+) -> Iterator[tuple[str, str, int, int]]:
     """Yield the payer, payee, amount and outcome code of each transfer of a batch."""
     ids = batch[4].split() if isinstance(batch[4], str) else batch[4]
-    count = len(batch[5]) // 4
-    payers, payees = (struct.unpack(f"<{count}I", column) for column in batch[5:7])
-    amounts = struct.unpack(f"<{count}q", batch[7])
+    count = len(batch[9]) if is_narrow else len(batch[9]) // 4  # `id_lengths` or `id_ends`
+    payers, payees, amounts = (integers(column, count) for column in batch[5:8])
     codes = (outcomes and outcomes[0]) or bytes(count)
     for payer, payee, amount, code in zip(payers, payees, amounts, codes, strict=True):
         yield ids[payer], ids[payee], amount, code
@@ -106,8 +115,9 @@ def balances(file: bytes) -> Counter[str]:
         changes: list[tuple[str, int]] = []
         if encoding == EVENTS:
             changes += (each for event in fields[5] for each in postings(event, started))
-        elif encoding == DECIDED:
-            for payer, payee, amount, code in rows(*fields[5:7]):
+        elif encoding in {DECIDED, NARROW_DECIDED}:
+            transfers = rows(*fields[5:7], is_narrow=encoding == NARROW_DECIDED)
+            for payer, payee, amount, code in transfers:
                 changes += [(payer, -amount)] if code in {COMPLETED, SENT} else []
                 changes += [(payee, amount)] if code == COMPLETED else []
         else:  # credits from other partitions

@@ -75,6 +75,8 @@ DRAWN_OUT_OF_ORDER: Final = "draw reserved before a payer in a lower partition"
 DRAW_RETRIED: Final = "draw retried with another list"
 OFFSET_CHANGED_DATE: Final = "UTC offset changed the date of an account that had spent"
 FORMAT_RAISED: Final = "journal format raised"
+NARROW_BATCH: Final = "batch journaled in narrow columns"
+KEYS_INDEXED: Final = "keys of a batch stored in the index of a segment"
 UP_TO_RETRIED: Final = "reduced up-to transfer retried"
 HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
 HOLD_LOWERED_WHILE_FROZEN: Final = "hold of a frozen account lowered"
@@ -105,6 +107,9 @@ RESTORED: Final = "restored after a disaster"
 RESTORED_IN_FLIGHT: Final = "restored with payments in flight"
 RESTORED_TO_TIME: Final = "restored to a point in time"
 
+ERROR_CONTAINED: Final = "injected exception failed only a request, a query or a builder"
+_INJECTED_INTO: Final = ("writer", "reader", "proxy", "backup service", "copier", "shutdown")
+
 LIMITS: Final = (Rejection.SPENDING_LIMIT_EXCEEDED, Rejection.MAX_BALANCE_EXCEEDED)
 OF_REFUNDS: Final = (Rejection.ORIGINAL_NOT_FOUND, Rejection.REFUND_EXCEEDED)
 HOLD_CLOSED: Final = (Rejection.HOLD_CAPTURED, Rejection.HOLD_VOIDED, Rejection.HOLD_EXPIRED)
@@ -133,6 +138,11 @@ def frame_fault(kind: str, fault: str) -> str:
 def killed(case: str) -> str:
     """Return the name of the case in which a process dies in the middle of `case`."""
     return f"killed during: {case}"
+
+
+def injected(kind: str, where: str) -> str:
+    """Return the name of the case in which a role or a shutdown suffers an injected error."""
+    return f"injected {kind}: {where}"
 
 
 DEATHS: Final = tuple(
@@ -215,6 +225,9 @@ REQUIRED: Final = (
     DRAWN_OUT_OF_ORDER,
     DRAW_RETRIED,
     *_OF_NEW_FORMAT,
+    NARROW_BATCH,
+    killed(NARROW_BATCH),
+    KEYS_INDEXED,
     rejected("draw", Rejection.ACCOUNT_NOT_OWNED),
     rejected("draw", Rejection.FROM_ACCOUNT_NOT_FOUND),
     HOLD_REPLACED,
@@ -243,6 +256,9 @@ REQUIRED: Final = (
     RESTORED,
     RESTORED_IN_FLIGHT,
     RESTORED_TO_TIME,
+    ERROR_CONTAINED,
+    *(injected("exception", where) for where in _INJECTED_INTO),
+    *(injected("file error", where) for where in _INJECTED_INTO if where != "proxy"),
     OFFSET_CHANGED_DATE,
     *map(in_flight_across, Period),
     *(rejected("transfer", reason) for reason in LIMITS),

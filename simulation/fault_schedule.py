@@ -3,6 +3,7 @@
 Some faults are injected at random times and others right after a message is stored, so a process
 can crash between any two steps of a transfer. The stages of a commit protocol are too short to hit
 by chance, so the coordinator also crashes as soon as a transfer is in one of some chosen stages.
+Batches are rare, so a writer often crashes just as it journals one in narrow columns.
 Calm runs delay one try until the coordinator has timed out and the payee has cancelled it.
 """
 
@@ -18,7 +19,8 @@ from contracts.messages.frames import EventFrame, decode_events
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import ABORTING_STEPS
 from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream, queue_stream
-from simulation.cases import DEATHS, TIMED_OUT
+from simulation.audit.journals import NARROW_ENCODING
+from simulation.cases import DEATHS, NARROW_BATCH, TIMED_OUT, killed
 from simulation.processes import Process, WriterProcess
 from simulation.world import Appended, World, deaths_of
 
@@ -29,6 +31,8 @@ _BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
 _BEYOND_RESERVATION_S: Final = 1.2 * RESERVATION_MS / 1_000
 _JUMP_S: Final = (-3_600.0, -20.0, -0.5, 0.5, 4.0, 40.0)
+_NARROW_CRASH_SHARE: Final = 0.5
+_STOP_SHARE: Final = 0.4
 _WITH_TRIES: Final = (Coordination.TCC, Coordination.TWO_PHASE_COMMIT)
 
 
@@ -45,9 +49,9 @@ class FaultSchedule:
         self._lags = rng.choice((0.0, 0.01, 0.05, 0.1))
         """Probability that a journal's server falls behind after each frame."""
         self._kinds: list[tuple[int, Callable[[], None]]] = [
-            (6, self._crash_writer),
-            (2, self._crash_reader),
-            (2, self._crash_proxy),
+            (6, self._end_writer),
+            (2, self._end_reader),
+            (2, self._end_proxy),
             (3, self._isolate),
             (2, self._pause),
             (4, self._depose),
@@ -97,6 +101,13 @@ class FaultSchedule:
             if any(not self._world.cases[case] for case in deaths_of(writer) & self._deaths):
                 self._world.crash(writer)
 
+    def _crash_leader(self, journal: str) -> None:
+        """Crash the writer that has just stored a narrow batch, before it is told so."""
+        for writer in self._world.active_writers:
+            if any(journal_stream(each.partition) == journal for each in writer.leaders):
+                self._world.cases[killed(NARROW_BATCH)] += 1
+                self._world.crash(writer)
+
     def _delay_try(self, appended: Appended) -> None:
         """Keep back the first try that has to pass through a queue."""
         for event in _events(appended):
@@ -129,6 +140,9 @@ class FaultSchedule:
             self._inject_fault_after(appended)
 
     def _inject_fault_after(self, appended: Appended) -> None:
+        is_narrow_batch = appended.message.data[:1] == bytes([NARROW_ENCODING])
+        if is_narrow_batch and self._per_s and self._rng.random() < _NARROW_CRASH_SHARE:
+            asyncio.get_running_loop().call_soon(self._crash_leader, appended.stream)
         if appended.stream.startswith(JOURNAL_STREAM_PREFIX) and self._rng.random() < self._lags:
             asyncio.get_running_loop().call_soon(self._lag, appended.stream)
         if self._rng.random() >= self._per_message:
@@ -150,18 +164,25 @@ class FaultSchedule:
             process = self._rng.choice(self._world.payment_processes)
         # Let the broker finish first. Sometimes the process still receives the acknowledgement.
         later_s = self._rng.choice((0.0, 0.0, 0.001, 0.02))
-        asyncio.get_running_loop().call_later(later_s, self._world.crash, process)
+        asyncio.get_running_loop().call_later(later_s, self._end, process)
 
     # --- fault kinds ---
 
-    def _crash_writer(self) -> None:
-        self._world.crash(self._rng.choice(self._world.active_writers))
+    def _end(self, process: Process) -> None:
+        """Kill a process, or ask it to stop."""
+        if self._rng.random() < _STOP_SHARE:
+            self._world.stop(process)
+        else:
+            self._world.crash(process)
 
-    def _crash_reader(self) -> None:
-        self._world.crash(self._rng.choice(self._world.readers))
+    def _end_writer(self) -> None:
+        self._end(self._rng.choice(self._world.active_writers))
 
-    def _crash_proxy(self) -> None:
-        self._world.crash(self._rng.choice(self._world.proxies))
+    def _end_reader(self) -> None:
+        self._end(self._rng.choice(self._world.readers))
+
+    def _end_proxy(self) -> None:
+        self._end(self._rng.choice(self._world.proxies))
 
     def _crash_server(self) -> None:
         self._world.crash_server(self._rng.choice((0.1, 1.0, 4.0)))

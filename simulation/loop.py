@@ -117,6 +117,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Return a future with a number."""
         return _NumberedFuture(self.next_number(), self)
 
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Do nothing. asyncio would wait for a real thread, which looks like a deadlock here."""
+
     def run_in_executor(
         self,
         executor: concurrent.futures.Executor | None,  # noqa: ARG002  # there are no threads in virtual time
@@ -175,11 +178,12 @@ class PausingLoop(VirtualLoop):
         self, callback: Callable[[Unpack[_Ts]], object], *args: *_Ts, context: Context | None = None
     ) -> asyncio.Handle:
         """Schedule a callback. Tasks and futures name their context."""
+        handle = asyncio.Handle(callback, args, self, context)
         if self._paused and context is not None and context.get(SCHEDULED_AS) in self._paused:
-            handle = asyncio.Handle(callback, args, self, context)
             self._paused[context[SCHEDULED_AS]].append(handle)
-            return handle
-        return super().call_soon(callback, *args, context=context)
+        else:
+            self._ready.append(handle)  # type: ignore[attr-defined]
+        return handle
 
 
 def _make_task(

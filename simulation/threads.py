@@ -16,7 +16,7 @@ from infra.backup.archive import Archive
 from infra.storage.partition_store import PartitionStore
 from simulation.cases import ARCHIVED, COMPACTED, FLUSHED, killed
 from simulation.loop import Killed
-from simulation.processes import CURRENT_PROCESS, Process
+from simulation.processes import Process, current_life
 
 _CASES: Final[dict[Any, str]] = {
     PartitionStore.store: FLUSHED,
@@ -48,18 +48,19 @@ class Threads:
         method = work.args[0] if isinstance(work, partial) else work  # to_thread has wrapped it
         method = method.func if isinstance(method, partial) else method
         self._case = _CASES.get(getattr(method, "__func__", None), "")
-        if not self._case or CURRENT_PROCESS.get(None) is None:  # a split is no process
+        life = current_life()
+        if not self._case or life is None or life.gone.is_set():  # a split is no process
             return work(*arguments)
         self._has_changed = self._is_dead = False
         Threads.working = self
         try:
             result = work(*arguments)
-        except Killed:
-            self._cases[killed(self._case)] += 1
-            self._kill(CURRENT_PROCESS.get())
-            raise
         finally:
             Threads.working = None
+            if self._is_dead:  # an injected error may have replaced Killed while the job unwound
+                self._cases[killed(self._case)] += 1
+                self._kill(life.process)
+                raise Killed
         self._cases[self._case] += self._has_changed
         return result
 

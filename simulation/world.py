@@ -5,8 +5,10 @@ elect their leaders themselves.
 """
 
 import asyncio
+import traceback
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextvars import Context
 from enum import Enum
 from functools import partial
 from itertools import product
@@ -26,9 +28,10 @@ from contracts.subjects import (
 )
 from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from infra.backup.archive import Archive
-from infra.broker.port import BrokerError, StoredMessage
+from infra.broker.port import StoredMessage
+from infra.fail_stop import causes
 from infra.runtime.cluster_version import ClusterVersion
-from infra.runtime.process import FatalError, TransientError, causes
+from infra.runtime.process import EXPECTED_ERRORS, FATAL_ERRORS
 from simulation.audit.books import InvariantError
 from simulation.backup.location import SimulatedFolder, StorageFaults
 from simulation.backup.services import BackupProcess, CopierProcess, ServiceProcess, choose_plan
@@ -53,6 +56,7 @@ from simulation.processes import (
     ProxyProcess,
     ReaderProcess,
     WriterProcess,
+    injected_causes,
 )
 from simulation.threads import Threads
 from simulation.trace import Trace
@@ -164,6 +168,7 @@ class World:
         """The processes that stay out until `bring_back`."""
         self.on_truncated: Callable[[Stream], None] = lambda _stream: None
         self._part_bytes = Random(f"{seed} archive").choice(_PART_BYTES)
+        self.has_damaged_files = False
         self._damaged_parts: set[Path] = set()
         self.storage_faults = StorageFaults(Random(f"{seed} storage"), self.faults, self.crash)
         loop.delay_s = self.storage_faults.delay_s
@@ -226,21 +231,23 @@ class World:
         for proxy in self.proxies:
             proxy.wall_ms = partial(self._skewed_ms, self._skews.choice(_PROXY_SKEWS_MS))
         self.backup_processes = self._backup_pairs(Random(f"{seed} backup"))
-        self._wanted: list[Process] = [
+        self.wanted: list[Process] = [
             *(present for present, _ in self._pairs),
             *self.readers[::2],
             *self.proxies,
             *self.backup_processes[::2],
         ]
+        """The processes that the supervisor keeps running."""
         self.readers[0].is_alone = self.has_only_reader
         if self._rng.random() < 0.5 and not self.has_only_reader:
-            self._wanted += self.readers[1::2]
+            self.wanted += self.readers[1::2]
         if Random(f"{seed} second backup").random() < _TWO_BACKUPS_SHARE:
-            self._wanted += self.backup_processes[1::2]
+            self.wanted += self.backup_processes[1::2]
         if self._rng.random() < 0.5:
-            self._wanted += [standby for _, standby in self._pairs]
+            self.wanted += [standby for _, standby in self._pairs]
         for process in self.processes:
             process.on_end = self._note_end
+            process.on_abort = self._note_abort
 
     @property
     def has_only_reader(self) -> bool:
@@ -275,7 +282,7 @@ class World:
     @property
     def active_writers(self) -> list[WriterProcess]:
         """Return the writers that should run; together they can lead all partitions."""
-        return [writer for writer in self.writers if writer in self._wanted]
+        return [writer for writer in self.writers if writer in self.wanted]
 
     @property
     def routed_proxies(self) -> list[ProxyProcess]:
@@ -303,7 +310,7 @@ class World:
     def start(self) -> None:
         """Start every process that should be running."""
         self._stopped = ()
-        for process in self._wanted:
+        for process in self.wanted:
             self._start(process)
 
     def keep_down(self, processes: Sequence[Process]) -> None:
@@ -311,8 +318,14 @@ class World:
         self._stopped = processes
         for process in processes:
             self.crash(process)
-        for process in self._wanted:
+        for process in self.wanted:
             self._start(process)
+
+    def shut_down(self) -> None:
+        """Send SIGTERM to all processes, and keep them down until `start`."""
+        self._stopped = self.processes
+        for process in self.processes:
+            self.stop(process)
 
     def start_peer(self, process: Process) -> None:
         """Start the other process of a pair, while `process` may still be running."""
@@ -321,8 +334,8 @@ class World:
         index = self.processes.index(process)
         peer = self.processes[index - 1 if index % 2 else index + 1]
         if not peer.is_alive:
-            if peer not in self._wanted:
-                self._wanted.append(peer)
+            if peer not in self.wanted:
+                self.wanted.append(peer)
             if peer.has_ended:
                 self._start(peer)
             else:
@@ -362,10 +375,17 @@ class World:
             self.faults[f"{process.role} crashed"] += 1
             self.trace.record(f"crash of {process.name}")
             if isinstance(process, WriterProcess):
-                _note_death(process, self.cases)
+                Context().run(_note_death, process, self.cases)  # no work of a process
             process.crash()
             self._loop.resume(process.connection)
             self._start_later(process)
+
+    def stop(self, process: Process) -> None:
+        """Send SIGTERM to a process. It is restarted once it has exited by itself."""
+        if process.is_alive:
+            self.faults[f"{process.role} stopped"] += 1
+            self.trace.record(f"stop of {process.name}")
+            process.stop.set()
 
     def crash_server(self, down_s: float) -> None:
         """Kill the broker, losing its in-memory state, and restart it after `down_s`."""
@@ -466,6 +486,7 @@ class World:
 
     def damage_file(self, rng: Random) -> None:
         """Corrupt an archive file and a writer's or reader's file; usually crash that process."""
+        self.has_damaged_files = True
         self._damage_archive(self.location.path, rng)
         process = rng.choice((*self.writers, *self.readers))
         damaged = damage(process.settings.data_dir / "history", rng)
@@ -542,7 +563,7 @@ class World:
 
     def _start(self, process: Process) -> None:
         is_kept_down = process in self._stopped or process in self._out
-        if not process.is_alive and process in self._wanted and not is_kept_down:
+        if not process.is_alive and process in self.wanted and not is_kept_down:
             self.trace.record(f"start of {process.name}")
             try:
                 process.start()
@@ -565,21 +586,25 @@ class World:
             asyncio.get_running_loop().call_later(delay_s, process.heal, process.connection)
 
     def _note_end(self, process: Process, error: Exception | None) -> None:
-        """Handle a process that exited on its own: restart it or report a violation."""
+        """Restart a process that has exited by itself, and check why it did."""
         self.trace.record(f"end of {process.name}: {error!r}")
-        found = [] if error is None else list(causes(error))
-        fatal = [cause for cause in found if isinstance(cause, FatalError)]
-        bugs = [
-            cause
-            for cause in found
-            if not isinstance(cause, BrokerError | TransientError | FatalError)
-        ]
-        if bugs:
-            self.on_violation(InvariantError(f"{process.name} stopped with a bug: {bugs[0]!r}"))
-        elif fatal:
-            self.on_violation(InvariantError(f"{process.name} hit a fatal error: {fatal[0]}"))
-        else:
-            self._start_later(process)
+        for cause in causes(error) if error else ():
+            if isinstance(cause, FATAL_ERRORS):
+                self._violate(f"{process.name} hit a fatal error: {cause}")
+            elif not isinstance(cause, EXPECTED_ERRORS):
+                self._check_injected(process, cause)
+        self._start_later(process)
+
+    def _note_abort(self, process: Process, error: Exception) -> None:
+        self.trace.record(f"abort of {process.name}: {error!r}")
+        self._check_injected(process, error)
+        self.crash(process)
+
+    def _check_injected(self, process: Process, error: Exception) -> None:
+        """Report an unexpected exception that the seed didn't raise, or a restart would hide it."""
+        if not injected_causes(error):
+            path = "".join(traceback.format_exception(error))
+            self._violate(f"{path}{process.name} stopped with a bug: {error!r}")
 
     def _pair(
         self, number: int, group: Sequence[int], folder: Path, rng: Random

@@ -1,12 +1,10 @@
-"""Measures one group of a large wallet under its full share of the load (weak scaling).
+"""Measures a whole wallet under Arrow batches, as `make million` does.
 
-- `load`: the wallet's requests, and the share of each that reaches the group
-- `group`: the group's real processes, on real NATS servers
-- `peers`: the other groups and the proxies, which the benchmark plays
-- `pace`: sends a stage its share on a schedule, and then as much as it takes
-- `progress`: computes a stage's limit, backlog and latency
-- `stages`: measures those of `writer`, `followers`, `backup`, `proxy` and `route` in turn
-- `sizes`: the writer's limit and the latencies, by the size of a request
-- `check`: compares the played peers with real ones
-- `whole`: a whole wallet, for a machine that has the cores
+- `plan`: the three loads, and the settings of a run
+- `resources`: checks the free memory and disk first
+- `requests`: builds every request before the clock starts
+- `sender`: sends the requests, and checks their outcomes
+- `meter`: the CPU time, disk writes and memory of the wallet's processes
+- `run`: one run on a new wallet, with its checks
+- `progress`: shows how far a step has come
 """

@@ -89,7 +89,7 @@ CAPACITY_HEAD: Final = (
 )
 """Computed columns are in italics."""
 _TRANSFER_WORKLOADS: Final = (Workload.COALESCED, Workload.SINGLES)
-"""`bench.million` measures what batches need."""
+"""`bench.group` measures what batches need."""
 _REPLICAS: Final = 3
 _PAIR: Final = 2
 """A partition has a leader and a standby, and two readers."""

@@ -87,11 +87,9 @@ class Meter:
         generators: int = 1,
         *,
         awaits_backup: bool = False,
-        batch_transfers: int = BATCH_TRANSFERS,
     ) -> None:
         """Open the accounts. Each of the `generators` is a process that sends the whole load."""
         self._awaits_backup = awaits_backup
-        self._batch_transfers = batch_transfers
         self._generators = generators
         self._running = running
         self._settings = settings
@@ -117,14 +115,11 @@ class Meter:
             result = self._load(workload, settings.seconds, settings.transfers)
         used = self.usage() - before
         self._check(case, workload, result)
-        return cost_of(case, used, result, self._items(workload))
+        return cost_of(case, used, result, workload.items)
 
     def usage(self) -> Usage:
         """Wait until the wallet is idle, and return its counters."""
         return usage_when_idle(self._running, awaits_backup=self._awaits_backup)
-
-    def _items(self, workload: Workload) -> int:
-        return self._batch_transfers if workload is Workload.BATCHES else workload.items
 
     def _load(self, workload: Workload, seconds: int, transfers: int) -> LoadResult:
         with ThreadPoolExecutor(self._generators) as threads:
@@ -152,7 +147,7 @@ class Meter:
             ",".join(urls),
             path,
             seed=seed,
-            items=self._items(workload),
+            items=workload.items,
             connections=BATCH_CONNECTIONS * len(urls),
             seconds=seconds,
             transfers=transfers,

@@ -5,6 +5,7 @@ never decreases and short-lived helper processes are counted.
 """
 
 import os
+import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -55,6 +56,12 @@ def written_bytes(pid: int) -> int:
     """Return the bytes that a process has written to storage, counted in whole pages."""
     counters = dict(line.split(": ") for line in (PROC / str(pid) / "io").read_text().splitlines())
     return int(counters["write_bytes"])
+
+
+def peak_mib(pid: int) -> int:
+    """Return the most memory that a process has had resident, or 0 if it is a zombie."""
+    found = re.search(r"VmHWM:\s+(\d+)", (PROC / str(pid) / "status").read_text())
+    return int(found[1]) // 1_024 if found else 0
 
 
 def descendants(roots: Iterable[int], processes: Mapping[int, ProcessTime]) -> set[int]:

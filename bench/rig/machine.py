@@ -4,7 +4,9 @@ import os
 import platform
 import statistics
 import time
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 FSYNC_PROBES = 200
 FSYNC_BYTES = 4096
@@ -22,6 +24,16 @@ def describe(folder: Path) -> dict[str, str | int | float]:
         "filesystem": filesystem(folder, Path("/proc/mounts").read_text()),
         "fsync_us": fsync_us(folder),
     }
+
+
+def summary(description: Mapping[str, Any]) -> str:
+    """Return a description as one line, with the versions of servers if they were added."""
+    versions = "".join(f" {each}," for each in description.get("versions", {}).values())
+    return (
+        f"{description['cpu']}, {description['cores']} cores, {description['kernel']},"
+        f" {description['python']},{versions} {description['filesystem']},"
+        f" {description['fsync_us']:.0f} µs per fsync"
+    )
 
 
 def _first_value(path: Path, key: str) -> str:

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench.settings import BenchError
+from ewallet.host.child import RESTARTED, exit_reason
+from infra.fail_stop import ABORTING
 
 STOP_SECONDS_MAX = 20
 READY_POLL_SECONDS = 0.02
@@ -35,6 +37,8 @@ class Running:
     """Headers that each request needs."""
     other_urls: Sequence[str] = ()
     """Further proxies, each with an address of its own."""
+    killed_pids: list[int] = field(default_factory=list)
+    """Add a process here after killing it with SIGKILL, or its restart fails the benchmark."""
 
 
 def free_port() -> int:
@@ -55,11 +59,14 @@ def started(
     environment: Mapping[str, str] | None = None,
     user: str | None = None,
     stop_signal: signal.Signals = signal.SIGTERM,
+    killed_pids: Sequence[int] = (),
 ) -> Iterator[int]:
     """Run a program, yield its pid when its output matches `ready`, and stop it at the end.
 
     The program gets its own session. So Ctrl-C reaches only the benchmark, which then stops its
     programs in order. Raise BenchError with the end of the output if it is not ready in time.
+    Raise it too if a service has aborted or was restarted, which clients' retries would hide.
+    `killed_pids` is read at the end, and has the children that the benchmark has killed on purpose.
     """
     with log.open("wb") as output:
         child = subprocess.Popen(
@@ -76,12 +83,21 @@ def started(
         try:
             _await_ready(child, log, re.compile(ready), ready_seconds)
             yield child.pid
+            _check_no_restart(log, planned_kills=len(killed_pids))
         except BenchError as error:
             if child.poll() is not None:  # its last output explains the error
                 raise BenchError(f"{error}\n{_exit_message(child, log)}") from error
             raise
         finally:
             stop(child, stop_signal)
+
+
+def _check_no_restart(log: Path, planned_kills: int) -> None:
+    for line in log.read_text(errors="replace").splitlines():
+        if planned_kills and exit_reason(-signal.SIGKILL) in line:
+            planned_kills -= 1
+        elif RESTARTED in line or ABORTING in line:
+            raise BenchError(f"A process of {log.stem} has crashed: {line}\n{tail(log)}")
 
 
 def group_of(user: str) -> int:

@@ -58,8 +58,14 @@ def wallet(
     }
     command: list[str | Path] = [program or PROGRAM, "up"]
     log, ready = folder / LOG, r"(?m)^ready\b"
+    killed_pids: list[int] = []
     with started(
-        command, log=log, ready=ready, ready_seconds=READY_SECONDS_MAX, environment=environment
+        command,
+        log=log,
+        ready=ready,
+        ready_seconds=READY_SECONDS_MAX,
+        environment=environment,
+        killed_pids=killed_pids,
     ) as pid:
         yield Running(
             base_url=f"http://127.0.0.1:{port}",
@@ -67,6 +73,7 @@ def wallet(
             label=role_of,
             versions={"nats-server": _nats_server_version(pid)},
             monitor_url=monitor_url(log.read_text(errors="replace")),
+            killed_pids=killed_pids,
         )
 
 

@@ -1,5 +1,5 @@
 # A layout for a peak of a million transfers a second, in Arrow requests of 200,000. It has never
-# been installed: read "A million transfers a second" in docs/benchmarks.md first.
+# been installed: read "One group among 64" in docs/benchmarks.md first.
 #
 #   helm install wallet deploy/helm/ewallet --values deploy/helm/million.yaml --values wallet.yaml
 #

@@ -4,6 +4,7 @@ from typing import Final, Literal, TypedDict, Unpack
 
 import click
 
+from ewallet.cli.interruption import interruptible
 from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY, IDENTIFIER, METADATA, PageOptions
 from ewallet.cli.requests import Wallet, require_decision, wallet_options
 from ewallet.cli.tables import page_text, render_documents
@@ -60,7 +61,8 @@ def place_hold(wallet: Wallet, **hold: Unpack[_Placement]) -> None:
     The command is idempotent. Exit code 75 means that the outcome is unknown: run it again.
     Exit code 65 means that a different hold has this id: check that one before you place another.
     """
-    wallet.show(require_decision(lambda client: client.place_hold(**hold)), hold_text)
+    with interruptible("The hold may have been placed. Run the same command again."):
+        wallet.show(require_decision(lambda client: client.place_hold(**hold)), hold_text)
 
 
 @holds.command("void")

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from infra.storage.paths import exists
+
 
 def usable_cpus() -> float:
     """Return the number of CPUs that the affinity mask and all cgroup quotas allow."""
@@ -37,7 +39,7 @@ def cpu_quotas(root: Path) -> Iterator[float]:
 
 def _quota(cgroup: Path) -> float | None:
     """Return the quota of a cgroup of v2 or v1, or None if it is unlimited. Raise if unreadable."""
-    if (cgroup / "cpu.max").exists():
+    if exists(cgroup / "cpu.max"):
         quota_us, period_us = (cgroup / "cpu.max").read_text().split()
     else:
         quota_us = (cgroup / "cpu.cfs_quota_us").read_text().strip()

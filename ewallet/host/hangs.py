@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from infra.storage.paths import exists
+
 PROBE_INTERVAL_S: Final = 2.0
 IDLE_PROBES_MAX: Final = 15
 
@@ -38,7 +40,7 @@ async def await_hang(
 def take_heartbeat(ready_file: Path) -> bool:
     """Return whether a service has touched its EWALLET_READY_FILE since the last call. Blocks."""
     try:
-        is_touched = ready_file.exists() and ready_file.stat().st_mtime > 0
+        is_touched = exists(ready_file) and ready_file.stat().st_mtime > 0
         ready_file.touch()
         os.utime(ready_file, (0, 0))
     except OSError:

@@ -8,7 +8,7 @@ Before the rename the wallet is the old one, and after it the new one.
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from contracts.partitions import partition_name
@@ -16,6 +16,7 @@ from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_file, sync_folder
 from infra.storage.partition_store import history_folder
+from infra.storage.paths import exists, find_paths, is_folder, is_link, is_mount_point
 
 
 @contextmanager
@@ -25,13 +26,13 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
     Its files need not be durable yet. Raise FatalError or OSError.
     """
     rollback = folder.before_split(folder.partitions)
-    if rollback.exists():
+    if exists(rollback):
         raise FatalError(
             f"{rollback} exists already, and a split keeps the old wallet there. Move it away or"
             " delete it."
         )
     for path in (folder.store, folder.history, folder.backup, folder.high_water_marks):
-        if path.is_symlink() or path.is_mount():  # `finish_split` must be able to move it
+        if is_link(path) or is_mount_point(path):  # `finish_split` must be able to move it
             raise FatalError(
                 f"{path} is a symbolic link or a mount point, and a split replaces it. Nothing was"
                 " changed. Move its content into the data folder, which may itself be either."
@@ -41,13 +42,14 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
         sync_tree(folder.split_draft)
         folder.split_draft.rename(folder.committed_split)
     finally:
-        shutil.rmtree(folder.split_draft, ignore_errors=True)
+        with suppress(OSError):  # `finish_split` deletes what is left
+            shutil.rmtree(folder.split_draft)
 
 
 def share_history(old: DataFolder, new: DataFolder, parent: int, partition: int) -> None:
     """Give a partition of the new wallet its parent's history files, to save it a replay."""
     prefix = f"{partition_name(parent)}-"
-    for folder in old.history.glob(f"{prefix}*/"):
+    for folder in filter(is_folder, find_paths(old.history, f"{prefix}*")):
         link_files(folder, history_folder(new.root, partition, folder.name.removeprefix(prefix)))
 
 
@@ -59,7 +61,7 @@ def link_files(source: Path, target: Path) -> None:
     """
     target.mkdir(parents=True, exist_ok=True)
     for path in source.iterdir():
-        if path.is_dir():
+        if is_folder(path):
             link_files(path, target / path.name)
         elif not path.suffix:
             try:
@@ -71,7 +73,7 @@ def link_files(source: Path, target: Path) -> None:
 def sync_tree(root: Path) -> None:
     """Make a folder durable, at any depth."""
     for path in root.iterdir():
-        if path.is_dir():
+        if is_folder(path):
             sync_tree(path)
         elif path.stat().st_nlink == 1:  # a file that another folder shares is durable already
             with path.open("rb") as file:

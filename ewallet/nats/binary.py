@@ -17,6 +17,7 @@ from ewallet.host.data_folder import PRIVATE_FOLDER, DataFolder, write_private
 from infra.broker.nats.streams import SERVER_VERSION_MIN
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import make_folder
+from infra.storage.paths import exists, is_transient
 
 
 class ServerVersion(NamedTuple):
@@ -67,12 +68,18 @@ def find_nats_server(named: str | None, folder: DataFolder | None = None) -> Pat
 
 
 def version_of(binary: Path) -> ServerVersion:
-    """Return the version that a nats-server reports. Raise FatalError."""
+    """Return the version that a nats-server reports.
+
+    Raise FatalError if the binary can't be run or is not nats-server, and OSError if another
+    attempt may succeed.
+    """
     try:
         result = subprocess.run(
             [binary, "--version"], capture_output=True, timeout=_VERSION_TIMEOUT_S, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
+        if is_transient(error):
+            raise
         raise FatalError(f"{binary} can't be run: {error}") from error
     found = re.match(rb"nats-server: v(\d+)\.(\d+)\.(\d+)", result.stdout)
     if found is None:
@@ -102,7 +109,7 @@ def record_version(binary: Path, folder: DataFolder) -> None:
 
 def _recorded_version(folder: DataFolder) -> ServerVersion:
     """Return the oldest version that may run on the folder, or 0.0.0 if that is unknown."""
-    record = folder.nats_version.read_bytes() if folder.nats_version.exists() else b""
+    record = folder.nats_version.read_bytes() if exists(folder.nats_version) else b""
     found = re.match(rb"(\d+)\.(\d+)", record)
     return ServerVersion(*map(int, found.groups())) if found else ServerVersion(0, 0)
 

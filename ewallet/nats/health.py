@@ -9,6 +9,7 @@ import shutil
 from contextlib import suppress
 from typing import Final
 
+from ewallet.host.error_boundary import ErrorBoundary
 from ewallet.nats.configuration import NatsSettings
 from infra.broker.nats.monitoring import StatusError, fetch
 
@@ -35,8 +36,11 @@ async def await_curable_failure(settings: NatsSettings, _process_id: int) -> str
     the other partitions. They count only if the disk has been full since the server started.
     """
     has_been_full = False
+    # The caller would retry after an error too, but a new call would forget `has_been_full`.
+    boundary = ErrorBoundary("The health check of nats-server")
     while True:
-        with suppress(OSError):  # a server that doesn't respond may be busy: see `await_hang`
+        # A server that doesn't respond may be busy: see `await_hang`.
+        with boundary, suppress(OSError):
             error = await asyncio.to_thread(_health_error, settings)
             usage = await asyncio.to_thread(shutil.disk_usage, settings.store)
             is_write_failure = any(phrase in error for phrase in _WRITE_FAILURES)

@@ -29,9 +29,14 @@ from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.backup.lineage import Parent, lineage, store_lineage
 from infra.backup.locations import Location
 from infra.backup.timeline import timeline_of
-from infra.broker.port import FatalBrokerError, StoredMessage
+from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
-from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
+from infra.storage.checked_file import (
+    CheckedContent,
+    CorruptFileError,
+    MissingFileError,
+    unreadable_cause,
+)
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
 
@@ -195,12 +200,12 @@ class Archive(Struct, frozen=True):
             expected = first_part
             if index > 0:
                 previous = parts[index - 1]
-                before = self.part(owners[previous], previous)[-1]
+                before = self.checked_part(owners[previous], previous)[-1]
                 expected = before.sequence + 1
                 if first < expected:  # it stood in for the previous part while that was lost
                     continue
             owner = owners.get(expected) or self.owner_of(journal, expected)
-            messages = self.part(owner, expected)
+            messages = self.checked_part(owner, expected)
 
             follows_lost_part = before is None and first_part > 1
             if not follows_lost_part:
@@ -208,6 +213,19 @@ class Archive(Struct, frozen=True):
             if first == parts[-1]:
                 newest = messages[-1]
         return newest
+
+    def checked_part(self, journal: str, first: int) -> list[StoredMessage]:
+        """Like `part`, but also raise FatalBrokerError if the part stays unreadable.
+
+        A check of the backup then reports the part as lost, so that it is refilled from NATS.
+        """
+        try:
+            return self.part(journal, first)
+        except ArchiveUnavailableError as error:
+            if not unreadable_cause(error):
+                raise
+            count_fault(Fault.CORRUPT_ARCHIVE_COPY)
+            raise FatalBrokerError(f"{error}.") from error
 
     def owner_of(self, journal: str, first: int) -> str:
         """Return the journal or ancestor that should store a part."""
@@ -305,7 +323,9 @@ def _store(location: Location, journal: str, messages: Sequence[StoredMessage]) 
     try:
         # Another service may have stored this part already.
         stored = _read(location, journal, first)
-    except CorruptFileError as loss:
+    except (CorruptFileError, ArchiveUnavailableError) as loss:
+        if isinstance(loss, ArchiveUnavailableError) and not unreadable_cause(loss):
+            raise
         _write(location, journal, messages, loss)
         location.drop_cache(journal, first)
         stored = _read(location, journal, first)

@@ -21,6 +21,7 @@ from msgspec import Struct
 from infra.backup.locations import Location
 from infra.backup.timeline import BrokenSealError, seal, unseal
 from infra.storage.checked_file import make_folder, new_file, sync_file
+from infra.storage.paths import is_transient
 
 _ID_BYTES: Final = 8
 
@@ -43,7 +44,10 @@ class CutCounter:
         self._path = data_dir / "cut-counters" / name
 
     def provide(self) -> None:
-        """Create the file if it is missing or damaged, and if the disk has room."""
+        """Create the file if it is missing or damaged, and if the disk has room.
+
+        Raise OSError if the counter can't be read now.
+        """
         if self._read() is not None:
             return
         with suppress(OSError):
@@ -70,7 +74,10 @@ class CutCounter:
         return count
 
     def is_behind(self, stored: CutCount | None) -> bool:
-        """Return whether a stored cut's count must come from another copy of this folder."""
+        """Return whether a stored cut's count must come from another copy of this folder.
+
+        Raise OSError if the counter can't be read now.
+        """
         own = self._read()
         if own is None or stored is None or stored.counter_id != own.counter_id:
             return False
@@ -81,8 +88,10 @@ class CutCounter:
     def _read(self) -> CutCount | None:
         try:
             return _decoded(self._path.read_bytes())
-        except OSError:
-            return None
+        except OSError as error:
+            if is_transient(error):
+                raise
+            return None  # there is none, or a command runs as another user than the wallet
 
 
 def _encoded(count: CutCount) -> bytes:

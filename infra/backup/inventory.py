@@ -228,7 +228,7 @@ class Inventory:
 
     def _read_part(self, journal: str, first: int, stat: Stat) -> _Entry:
         try:
-            last = self._archive.part(journal, first)[-1].sequence
+            last = self._archive.checked_part(journal, first)[-1].sequence
         except FatalBrokerError:
             return _Entry(stat, is_intact=False)
         return _Entry(stat, is_intact=True, last=last)

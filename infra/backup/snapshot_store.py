@@ -29,7 +29,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from contracts.chain import Tip
-from contracts.versions import RELEASE, Version
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
 from infra.backup.lineage import Parent, lineage
 from infra.backup.locations import RECENT, Location, existing
 from infra.backup.timeline import BrokenSealError, seal, unseal
@@ -38,12 +38,14 @@ from infra.storage.checked_file import (
     CheckedFile,
     CorruptFileError,
     new_file,
+    read_with_retries,
     sync_file,
     sync_folder,
 )
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import DOWNLOAD, SNAPSHOT, snapshot_files
+from infra.storage.paths import exists, find_paths, is_transient
 
 _log = logging.getLogger(__name__)
 
@@ -92,7 +94,11 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
     """The journal's `Extent.archived_as`, which identifies the wallet too."""
     role: Role
     release: Version
-    """The release that wrote the files. Earlier ones ignore them."""
+    """Releases before this one ignore the files.
+
+    It is the predecessor of the release that wrote them, which needs them after a rollback. Files
+    that it can't read come only after the finalization, where it can't read the journal either.
+    """
     tip: Tip
     stream_sequence: int
     """The stream sequence of the tip's frame."""
@@ -125,11 +131,17 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
 
 
 def unfinished_download(folder: Path) -> Manifest | None:
-    """Return the manifest of `SnapshotStore.download_state`, while a folder awaits its files."""
+    """Return the manifest of `SnapshotStore.download_state`, while a folder awaits its files.
+
+    Raise OSError if another attempt may succeed.
+    """
+    path = folder / DOWNLOAD
     try:
-        return msgspec.json.decode((folder / DOWNLOAD).read_bytes(), type=Manifest)
-    except (OSError, msgspec.DecodeError):  # without it, a missing file counts as damaged
-        return None
+        return msgspec.json.decode(read_with_retries(str(path), path.read_bytes), type=Manifest)
+    except (OSError, CorruptFileError, msgspec.DecodeError) as error:
+        if is_transient(error):
+            raise
+        return None  # without a manifest, a missing file counts as damaged
 
 
 def log_rejection(problem: str) -> None:
@@ -270,11 +282,13 @@ class SnapshotStore:
         """Download a file, unless another history folder has it: forks share their parent's."""
         history = path.parent.parent
         with _DOWNLOADS.setdefault(file.sha256, Lock()):
-            if path.exists():
+            if exists(path):
                 return True
-            twins = [*history.glob(f"*/{path.name}"), *history.glob(f"*/{file.name}")]
-            if any(_link_if_equal(twin, file, path) for twin in twins):
-                return True
+            with suppress(OSError):  # a twin only saves a download
+                folders = find_paths(history, "*")
+                twins = [folder / each for each in (path.name, file.name) for folder in folders]
+                if any(_link_if_equal(twin, file, path) for twin in twins):
+                    return True
             return self._download(name, file, path, on_bytes)
 
     def _download(
@@ -326,7 +340,7 @@ class SnapshotStore:
         may be writing to the folder.
         """
         files = tuple(map(_describe, snapshot_files(folder)))
-        manifest = Manifest(journal, role, RELEASE, tip, stream_sequence, files, base_id)
+        manifest = Manifest(journal, role, OLDEST_COMPATIBLE, tip, stream_sequence, files, base_id)
         self._upload(manifest, lambda file: (folder / file.name).open("rb"))
         return manifest
 
@@ -385,7 +399,9 @@ class SnapshotStore:
     def _ancestors(self, journal: str) -> Sequence[Parent]:
         try:
             return lineage(self.location, journal)
-        except (ArchiveUnavailableError, CorruptFileError) as error:
+        except ArchiveUnavailableError as error:
+            raise OSError(str(error)) from error
+        except CorruptFileError as error:
             _log.warning("The ancestors of %s are not known: %s", journal, error)
             return ()
 

@@ -138,13 +138,17 @@ class ArchivedJournals(ABC):
         extent = await self.extent(stream)
         if self.archive is None or first > extent.first:
             return ()
+        last_logged = ""
         while True:
             try:
                 messages = await self.archive.read(extent.archived_as, first)
                 return messages[: extent.first - first + 1]
-            except ArchiveUnavailableError:  # the backup's location has logged the cause
+            except ArchiveUnavailableError as error:
                 if not self.waits_for_archive:
                     raise
+                if str(error) != last_logged:
+                    last_logged = str(error)
+                    _log.warning("waiting for the archive of %s: %s", stream, last_logged)
             await asyncio.sleep(_RETRY_S)
 
 

@@ -13,6 +13,7 @@ from typing import Final
 from contracts.partitions import partition_title
 from contracts.subjects import end_subject, journal_stream
 from infra.broker.port import APPEND_S_MAX, Broker, BrokerError, NoResponseError
+from infra.fail_stop import spawn
 
 _FAILOVER_S: Final = APPEND_S_MAX + 0.5
 """If no writer responds for this long, the partition is taken to have no leader."""
@@ -49,7 +50,7 @@ async def committed_ends(broker: Broker, partitions: Collection[int]) -> dict[in
     leader this function trusts NATS. Raise BrokerError.
     """
     tasks = {
-        partition: asyncio.create_task(_committed_end(broker, partition))
+        partition: spawn(_committed_end(broker, partition), expected=BrokerError)
         for partition in partitions
     }
     try:

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 from contracts.messages.frames import HASH_BYTES
 from contracts.partitions import partition_name
 from infra.storage.checked_file import sync_file
+from infra.storage.paths import exists, find_paths
 
 _MAGIC: Final = b"witness\x01"
 _BODY: Final = struct.Struct(f"<8sqq{HASH_BYTES}s")  # magic, sequence, stream sequence, hash
@@ -46,7 +47,7 @@ def high_water_mark_path(data_dir: Path, partition: int, owner: str) -> Path:
 
 def read_high_water_mark(path: Path) -> HighWaterMark | None:
     """Return the recorded high-water mark, or None if the file is missing, empty or corrupt."""
-    if not path.exists():
+    if not exists(path):
         return None
     record = path.read_bytes()[: _BODY.size + _CHECKSUM_BYTES]
     if len(record) < _BODY.size:
@@ -62,7 +63,7 @@ def newest_high_water_mark_path(data_dir: Path, partition: int) -> Path | None:
     stream_sequences = dict[Path, int]()
     pattern = high_water_mark_path(data_dir, partition, "*")
     with suppress(PermissionError):  # a command may run as a different user from the services
-        for path in pattern.parent.glob(pattern.name):
+        for path in find_paths(pattern.parent, pattern.name):
             if mark := read_high_water_mark(path):
                 stream_sequences[path] = mark.stream_sequence
     return max(stream_sequences, key=lambda path: stream_sequences[path], default=None)

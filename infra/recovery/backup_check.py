@@ -118,9 +118,8 @@ async def check_backup(
     See `lasting_holes` for `only`. Raise BrokerError or OSError.
     """
     location = archive.location
-    if isinstance(location, Folder) and not await in_archive_thread(location.path.is_dir):
-        advice = "Create it, or mount its disk."
-        return BackupCheck(f"There is no folder {location} for the backup. {advice}")
+    if isinstance(location, Folder) and (reason := await in_archive_thread(location.why_missing)):
+        return BackupCheck(f"{reason}.")
     journal = (await broker.extent(journal_stream(0))).archived_as
     if reason := await in_archive_thread(why_foreign, location, journal):
         return BackupCheck(reason)

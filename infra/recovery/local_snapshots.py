@@ -19,9 +19,12 @@ from typing import Annotated, BinaryIO, Final, Protocol, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from contracts.messages.frames import DECODE_ERRORS
 from contracts.subjects import AUDIT_INBOX, is_response_subject, response_subject, snapshot_subject
 from infra.backup.snapshot_store import Role
 from infra.broker.port import Broker, DisconnectedError, Extent, NoResponseError
+from infra.fail_stop import fail_stop
+from infra.recovery.quarantine import Quarantine
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import SNAPSHOT, snapshot_files
 
@@ -107,13 +110,19 @@ class SnapshotServer:
     """Responds for the snapshots of one writer or reader."""
 
     def __init__(
-        self, broker: Broker, role: Role, process: str, find: Callable[[int], LocalSnapshot | None]
+        self,
+        broker: Broker,
+        role: Role,
+        process: str,
+        find: Callable[[int], LocalSnapshot | None],
+        quarantine: Quarantine,
     ) -> None:
         """`find` returns a partition's snapshot, or None unless this process has caught up."""
         self._broker = broker
         self._role = role
         self._process = process
         self._find = find
+        self._quarantine = quarantine
         self._opened_for = ""
         """The `reply_to` of the request that opened the `_files`."""
         self._files: dict[str, BinaryIO] = {}
@@ -137,7 +146,7 @@ class SnapshotServer:
             response = await self._respond(request)
             if response is not None:
                 await self._broker.publish(request.reply_to, msgspec.msgpack.encode(response))
-        except (msgspec.DecodeError, DisconnectedError, CorruptFileError, OSError) as error:
+        except (*DECODE_ERRORS, DisconnectedError, CorruptFileError, OSError) as error:
             _log.warning("A request for a snapshot was not served: %s", error)
 
     async def _respond(self, request: _PositionRequest | _OpenRequest | _ReadRequest) -> object:
@@ -153,7 +162,8 @@ class SnapshotServer:
             return await self._open(snapshot.folder, request.reply_to)
         is_too_old = snapshot.stream_sequence < request.wanted
         if is_too_old and _is_worth_renewing(snapshot, request.journal_bytes):
-            await snapshot.renew()
+            with self._quarantine.working_for(request.partition):
+                await snapshot.renew()
         return SnapshotPosition(self._process, snapshot.stream_sequence)
 
     async def _open(self, folder: Path, reply_to: str) -> dict[str, int]:
@@ -175,6 +185,7 @@ class SnapshotServer:
             self._closing.cancel()
         self._closing = asyncio.get_running_loop().call_later(_OPEN_S_MAX, self._close_files)
 
+    @fail_stop
     def _close_files(self) -> None:
         if self._closing:
             self._closing.cancel()

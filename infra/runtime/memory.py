@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Final
 
+from infra.storage.paths import exists
+
 MEMORY_PERCENT_MAX: Final = 90
 """Above this usage no accounts are opened and no holds placed. Other requests add little."""
 
@@ -24,7 +26,7 @@ def memory_percent(root: Path = Path("/")) -> int:
         machine_kib = _numbers(root / "proc/meminfo")
         for name, usage_key in _LIMITS.items():
             path = root / name
-            limit = path.read_text().strip() if path.exists() else "max"
+            limit = path.read_text().strip() if exists(path) else "max"
             # cgroup v1 reports a huge number where v2 says "max".
             if limit.isdecimal() and int(limit) < 1_024 * machine_kib["MemTotal:"]:
                 used_bytes = _numbers(path.with_name("memory.stat"))[usage_key]

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import shutil
+import socket
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
@@ -12,15 +13,19 @@ from time import perf_counter
 from typing import Final
 
 from contracts.histogram import Histogram
-from contracts.messages.status import Disk, ProcessMetrics
+from contracts.messages.status import Disk, ProcessMetrics, ProcessStart
 from contracts.subjects import EXIT_SUBJECT
 from infra.backup.locations import Folder
 from infra.broker.port import Broker, BrokerError, JournalLostError
-from infra.runtime.process import causes
+from infra.fail_stop import causes
 from infra.runtime.settings import JournalSettings
+from infra.runtime.wall_clock import unix_ms
 from infra.storage.integrity import Fault, count_fault, fault_counts
 
 _log = logging.getLogger(__name__)
+
+PROCESS_START: Final = ProcessStart(socket.gethostname(), unix_ms())
+"""Where and when this process started: a service imports this module at its start."""
 
 _PROBE_EVERY_S: Final = 0.25
 _STALL_S: Final = 2.0
@@ -39,7 +44,9 @@ class Monitor:
 
     def report(self) -> ProcessMetrics:
         """Return the present measurements. They keep changing, so use them before awaiting."""
-        return ProcessMetrics(_version(), self.hops, self._loop_delay, fault_counts(), self.disks)
+        return ProcessMetrics(
+            _version(), self.hops, self._loop_delay, fault_counts(), self.disks, PROCESS_START
+        )
 
     async def probe_loop(self) -> None:
         """Measure how late the event loop runs a timer, and log stalls, until cancelled."""
@@ -100,7 +107,7 @@ async def count_exits(broker: Broker) -> None:
     def receive(name: bytes) -> None:
         count_fault(Fault.PROCESS_EXIT)
         _log.error(
-            "%r has exited because of a damaged journal or a bug. Its log says what to do.",
+            "%r has exited because of a damaged journal or a quarantine. Its log says what to do.",
             name[:_NAME_BYTES_MAX].decode(errors="replace"),
         )
 

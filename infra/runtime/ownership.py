@@ -3,11 +3,13 @@
 import os
 import pwd
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from infra.runtime.process import FatalError
+from infra.storage.paths import ABSENT_ERRORS, is_transient
 
 SERVICE_FOLDERS: Final = ("history", "high-water-marks")
 """What writers and readers keep in a data folder."""
@@ -30,7 +32,7 @@ def check_owner(folder: Path, names: Iterable[str] = SERVICE_FOLDERS) -> None:
             continue
         if user == _ROOT:
             obstacle = "who could not use the files that root would write"
-        elif not os.access(path, os.R_OK | os.W_OK, effective_ids=True):
+        elif not _may_use(path):
             obstacle = f"and {_name(user)} may not use it"
         else:
             continue
@@ -39,6 +41,17 @@ def check_owner(folder: Path, names: Iterable[str] = SERVICE_FOLDERS) -> None:
             f" command as {_name(owner)}. If the wallet is meant to run as {_name(user)}, change"
             f" the owner of the folder or volume instead: {chown_command(folder)}"
         )
+
+
+@contextmanager
+def using_folder(folder: Path) -> Iterator[None]:
+    """Turn an OSError that a restart can't cure, such as a missing permission, into FatalError."""
+    try:
+        yield
+    except OSError as error:
+        if is_transient(error):
+            raise
+        raise FatalError(f"{folder} can't be used: {error}") from error
 
 
 def chown_command(folder: Path) -> str:
@@ -51,8 +64,23 @@ def chown_command(folder: Path) -> str:
 
 def _owners(paths: Iterable[Path]) -> dict[Path, int]:
     """Return the user id of each path that exists and that this process may see."""
-    visible = [path for path in paths if os.access(path, os.F_OK, effective_ids=True)]
-    return {path: path.stat().st_uid for path in visible}
+    owners = {}
+    for path in paths:
+        with suppress(PermissionError, *ABSENT_ERRORS):
+            owners[path] = path.stat().st_uid
+    return owners
+
+
+def _may_use(path: Path) -> bool:
+    """Return whether this process may read and write another user's file or folder."""
+    try:
+        os.close(os.open(path, os.O_RDONLY))
+        os.utime(path)  # needs the permission to write
+    except OSError as error:
+        if is_transient(error):
+            raise
+        return False
+    return True
 
 
 def _name(user: int) -> str:

@@ -8,9 +8,11 @@ import asyncio
 import logging
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import copy_context
 from pathlib import Path
 from typing import Final
 
+from infra.fail_stop import fail_stop
 from infra.storage.daemon_threads import DaemonThreads
 
 _log = logging.getLogger(__name__)
@@ -30,10 +32,11 @@ class ReadyFile:
         self._timer: asyncio.TimerHandle | None = None
         self._last_error = ""
 
+    @fail_stop
     def keep_touching(self) -> None:
         """Touch the file now and every second, except while the last touch still waits."""
         if self._touching is None or self._touching.done():
-            self._touching = self._thread.submit(self._touch)
+            self._touching = self._thread.submit(copy_context().run, self._touch)
         self._timer = asyncio.get_running_loop().call_later(_HEARTBEAT_S, self.keep_touching)
 
     async def remove(self) -> None:
@@ -44,6 +47,7 @@ class ReadyFile:
             async with asyncio.timeout(_REMOVAL_S_MAX):
                 await self._thread.run(self._path.unlink, missing_ok=True)
 
+    @fail_stop
     def _touch(self) -> None:
         try:
             self._path.touch()

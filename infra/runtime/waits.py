@@ -1,8 +1,10 @@
 """Waiting without polling: for a counter, the first of several events, or more messages."""
 
 import asyncio
-from collections.abc import Awaitable
-from typing import Final
+from collections.abc import Coroutine
+from typing import Any, Final
+
+from infra.fail_stop import spawn
 
 PROGRESS_S: Final = 5.0
 """Interval between progress log lines during a long journal replay."""
@@ -53,9 +55,14 @@ def progress_bar(done: int, whole: int) -> str:
     return f"[{bar}] {percent} %"
 
 
-async def first_of(*waits: Awaitable[object], timeout_s: float | None = None) -> None:
-    """Wait until one awaitable completes or the timeout expires, then cancel the rest."""
-    tasks = [asyncio.ensure_future(wait) for wait in waits]
+async def first_of(
+    *waits: asyncio.Task[Any] | Coroutine[Any, Any, Any], timeout_s: float | None = None
+) -> None:
+    """Wait until one of `waits` ends or the timeout expires, then cancel the rest.
+
+    A coroutine must not raise. The outcome of a task is left to the caller.
+    """
+    tasks = [wait if isinstance(wait, asyncio.Task) else spawn(wait) for wait in waits]
     try:
         await asyncio.wait(tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     finally:

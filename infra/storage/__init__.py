@@ -8,4 +8,6 @@ Invariants:
 
 - A finished file is never changed, except by a repair, because forks share files through hard
   links.
+- An error is never mistaken for a fact. Only "no such file" means that a file is missing (`paths`),
+  and a file counts as damaged only if it fails its checksums or stays unreadable (`checked_file`).
 """

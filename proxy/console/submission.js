@@ -29,9 +29,13 @@ export function showUnseen() {
   return Boolean(key);
 }
 
+const ID_PREFIX = "console-";
+
+export const isFromConsole = (transfer) => transfer.transaction_id.startsWith(ID_PREFIX);
+
 export function newTransactionId() {
   const drawn = crypto.getRandomValues(new Uint32Array(3));
-  return `console-${[...drawn].map((each) => each.toString(36)).join("")}`;
+  return ID_PREFIX + [...drawn].map((each) => each.toString(36)).join("");
 }
 
 const warn = (event) => event.preventDefault(); // a closed tab stops retrying

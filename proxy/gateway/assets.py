@@ -25,6 +25,7 @@ from contracts.money import (
     currency_code,
     is_asset_code,
 )
+from infra.runtime.process import TaskGroup
 from proxy.problems import UNAVAILABLE, Problem
 
 _T = TypeVar("_T")
@@ -101,7 +102,7 @@ class AssetCache:
 
     async def run(self) -> None:
         """Serve misses and revalidate the cache until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._definitions.run())
             tasks.create_task(self._in_use.run())
             while True:

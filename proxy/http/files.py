@@ -5,7 +5,7 @@ They are loaded or generated once, at startup.
 
 import gzip
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -15,6 +15,7 @@ import orjson
 from aiohttp import hdrs
 from msgspec import Struct
 
+from infra.storage.paths import is_folder
 from proxy.http.app import App, Request
 from proxy.http.endpoints.table import SECTIONS
 from proxy.http.errors_page import errors_page
@@ -23,6 +24,9 @@ from proxy.http.whole_response import JSON, WholeResponse
 from proxy.requests.arrow_limits import DEFAULT_ARROW_LIMITS, ArrowLimits
 
 CONSOLE: Final = Path(__file__).parent.parent / "console"
+
+PAGES: Final = ("/console", "/docs", "/docs/errors")
+"""The paths that people type."""
 
 _HTML: Final = "text/html; charset=utf-8"
 _CONTENT_TYPES: Final = {
@@ -62,9 +66,7 @@ class File(Struct, frozen=True):
 def read_files(arrow_limits: ArrowLimits = DEFAULT_ARROW_LIMITS) -> dict[str, File]:
     """Return all static files by URL path."""
     contents = {
-        path.relative_to(CONSOLE).as_posix(): path.read_bytes()
-        for path in sorted(CONSOLE.rglob("*"))
-        if path.is_file()
+        path.relative_to(CONSOLE).as_posix(): path.read_bytes() for path in _files_below(CONSOLE)
     }
     folder = f"/console/{_version(contents)}/"
     console = contents.pop("index.html")
@@ -83,6 +85,14 @@ def read_files(arrow_limits: ArrowLimits = DEFAULT_ARROW_LIMITS) -> dict[str, Fi
         "/docs/errors": _page(errors_page(), folder, root="../"),
         "/openapi.json": _file(JSON, orjson.dumps(openapi, option=orjson.OPT_INDENT_2)),
     }
+
+
+def _files_below(folder: Path) -> Iterator[Path]:
+    for path in sorted(folder.iterdir()):
+        if is_folder(path):
+            yield from _files_below(path)
+        else:
+            yield path
 
 
 def _version(contents: Mapping[str, bytes]) -> str:
@@ -125,6 +135,12 @@ async def serve_file(file: File, _: App, request: Request) -> WholeResponse:
         headers.append(("Content-Encoding", "gzip"))
         body = file.gzipped
     return WholeResponse(200, file.content_type, body, headers, file.cache_control)
+
+
+async def serve_without_slash(path: str, _app: App, _request: Request) -> WholeResponse:
+    """Redirect `/console/` to the page at `path`, `/console`, whose links are relative."""
+    location = f"../{path.rpartition('/')[2]}"
+    return WholeResponse(302, "text/plain", f"See {location}\n".encode(), [("Location", location)])
 
 
 async def serve_root(_: App, request: Request) -> WholeResponse:

@@ -174,6 +174,14 @@ _PROCESSES: Final = (
         "`role` is `proxy`, `writer` or `reader`.",
     ),
     Family(
+        "ewallet_process_start_time_seconds",
+        "gauge",
+        ("process", "role", "host"),
+        samples.start_times,
+        "When a process started, in Unix time.",
+        "`host` is the name of its machine, container or pod, which outlasts a restart.",
+    ),
+    Family(
         "ewallet_event_loop_delay_seconds",
         "histogram",
         ("process",),
@@ -285,7 +293,8 @@ FAMILIES: Final = tuple(family for section in SECTIONS.values() for family in se
 FAULTS: Final = {
     Fault.QUARANTINE: (
         "A writer or reader took a partition out of service, because of a broken hash chain, a"
-        " journal that contradicts its high-water mark, or a bug."
+        " journal that contradicts its high-water mark, a history file that is damaged or"
+        " unreadable and has no replacement, or a bug that keeps crashing the process."
     ),
     Fault.PROCESS_EXIT: (
         "A writer or reader exited with a quarantined partition, as it does when none is left to"

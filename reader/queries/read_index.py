@@ -14,6 +14,7 @@ from math import inf
 from typing import Final
 
 from infra.broker.port import BrokerError
+from infra.runtime.process import TaskGroup
 from infra.runtime.waits import Progress, yield_for_group_commit
 
 _log = logging.getLogger(__name__)
@@ -69,7 +70,7 @@ class ReadIndex:
 
     async def run(self, journal_end: Callable[[], Awaitable[int]]) -> None:
         """Request the journal's end whenever queries wait for it, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while True:
                 is_overdue = asyncio.Event()
                 tasks.create_task(self._send_requests(journal_end, is_overdue))

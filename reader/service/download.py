@@ -2,8 +2,10 @@
 
     state ─▶ catch up, and serve ─▶ idempotency keys ─▶ the other files ─▶ take any query
 
-The keys are a small part of the history. The store uses them as soon as they are all there, because
-it can't call an id unused before, and many clients look an id up before they pay with it.
+The sorted runs of keys are a small part of the history. The store uses them as soon as they are all
+there, because it can't call an id unused before, and many clients look an id up before they pay
+with it. Large batches have their keys in the segments instead (`KeyIndexRows`). If the awaited
+segments have such a batch, no id is called unused until the download has ended.
 
 A file gets its name only once its hash is verified, so a restart fetches only those that are
 missing. See ADR 55.

@@ -89,7 +89,7 @@ from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.branches import Branches, content_of
 from simulation.audit.coordinator import Coordinations
 from simulation.audit.holds import Holds
-from simulation.audit.journals import Journal, Position
+from simulation.audit.journals import NARROW_ENCODING, Journal, Position
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
 from simulation.audit.phantoms import Phantoms
@@ -105,6 +105,7 @@ from simulation.cases import (
     FORMER_OWNER,
     KEY_OF_TRANSACTION,
     LIMITS_CHANGED_IN_FLIGHT,
+    NARROW_BATCH,
     OFFSET_CHANGED_DATE,
     ROW_DEFERRED,
     SETTINGS_CHANGED,
@@ -257,6 +258,7 @@ class Auditor:
         if not journal.accepts(frame):
             self.cases[STALE_FRAME] += 1
             return
+        self.cases[NARROW_BATCH] += data[0] == NARROW_ENCODING
         self.cases[COLUMNS_RECEIVED] += isinstance(stored, ReceivedBatch)
         self.cases[ROW_DEFERRED] += isinstance(stored, DecidedBatch) and bool(
             stored.outcomes.stored

@@ -1,10 +1,18 @@
 """The auditor's independent implementation of the hash-chain fencing rule."""
 
 from copy import deepcopy
+from hashlib import blake2b
+from typing import Final
+
+from blake3 import blake3
 
 from contracts.chain import genesis
 from contracts.messages.events import EpochOpened
-from contracts.messages.frames import EventFrame, frame_hash
+from contracts.messages.frames import EventFrame
+
+NARROW_ENCODING: Final = 21
+NEW_ENCODINGS: Final = frozenset({17, 18, 19, NARROW_ENCODING})
+"""The first bytes of the frames that format 14 added, all of which are hashed with BLAKE3."""
 
 
 class Position:
@@ -56,7 +64,8 @@ class Journal:
 
     def advance(self, frame: EventFrame, data: bytes) -> None:
         """Advance the tip past an accepted frame."""
-        self.hash = frame_hash(data)
+        hasher = blake3(data) if data[0] in NEW_ENCODINGS else blake2b(data, digest_size=32)
+        self.hash = hasher.digest()
         self.sequence += len(frame.events)
         self.epoch = frame.epoch
         self.at_ms = frame.sources[-1].at_ms

@@ -32,7 +32,7 @@ from simulation.clients.workload import Workload
 from simulation.processes import BACKUP_SECRET
 from simulation.world import Appended, World
 
-_UNTIL_SHARE: Final = 0.3
+_UNTIL_SHARE: Final = 0.5
 _NEW_LOCATION_SHARE: Final = 0.3
 _RETRIES: Final = 16
 """Commands that are retried besides those of the payments in flight."""

@@ -25,7 +25,7 @@ class BackupFaults:
         """Inject faults until those of the location are over."""
         world = self._world
         per_s = self._rng.choice(_FAULTS_PER_S)
-        kinds = world.crash, self._stop, self._pause, self._isolate, self._double
+        kinds = world.crash, world.stop, self._pause, self._isolate, self._double
         while True:
             await asyncio.sleep(self._rng.expovariate(per_s))
             if world.storage_faults.is_over:
@@ -34,11 +34,6 @@ class BackupFaults:
             if running:
                 inject = self._rng.choice(kinds)
                 inject(self._rng.choice(running))
-
-    def _stop(self, process: BackupProcess) -> None:
-        self._world.faults[f"{process.role} stopped"] += 1
-        self._world.trace.record(f"stop of {process.name}")
-        process.stop.set()
 
     def _pause(self, process: BackupProcess) -> None:
         self._world.pause(process, self._outage_s())

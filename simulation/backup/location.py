@@ -15,7 +15,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from infra.backup.locations import Folder, Stat
 from simulation.loop import Killed
-from simulation.processes import CURRENT_PROCESS, Process
+from simulation.processes import Process, current_life
 
 _FAULT_SHARES: Final = (0.0, 0.02, 0.08)
 _PARTS_PER_CUT: Final = 10
@@ -81,13 +81,15 @@ class StorageFaults:
                 asyncio.get_running_loop().call_later(late_s, _arrive, write, context=Context())
             case _Fault.CRASH:
                 write()
-                self._crash(CURRENT_PROCESS.get())
+                life = current_life()
+                assert life is not None
+                self._crash(life.process)
                 raise Killed
         raise OSError(fault.value)
 
     def _strikes(self, share: float) -> bool:
-        process = CURRENT_PROCESS.get(None)
-        if self.is_over or process is None or not process.writes_backup:
+        life = current_life()
+        if self.is_over or life is None or life.gone.is_set() or not life.process.writes_backup:
             return False
         return self._rng.random() < share
 
@@ -141,15 +143,19 @@ class SimulatedFolder(Folder):
         return Folder(path)
 
     def _logged(self, name: str, operation: Callable[[], None]) -> None:
-        before = self._content(name)
+        outside = Context()  # the log and its checks are safe from the errors of the process
+        before = outside.run(self._content, name)
         try:
             operation()
         finally:  # a process may be killed after its write has taken effect
-            change = Change(name, self._content(name))
-            if change.content != before:
-                self.changes.append(change)
-                for listener in self.listeners:
-                    listener(change)
+            outside.run(self._log, name, before)
+
+    def _log(self, name: str, before: bytes | None) -> None:
+        change = Change(name, self._content(name))
+        if change.content != before:
+            self.changes.append(change)
+            for listener in self.listeners:
+                listener(change)
 
     def _content(self, name: str) -> bytes | None:
         try:

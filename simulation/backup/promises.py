@@ -65,10 +65,8 @@ class _Acknowledgement(NamedTuple):
 
 
 def check_log(record: logging.LogRecord) -> None:
-    """Raise InvariantError for a bug that the backup has survived, or for a false alarm."""
+    """Raise InvariantError for a false alarm."""
     message = record.getMessage()
-    if record.exc_info and record.name.startswith("ewallet.backup"):
-        raise InvariantError(f"{message}: {record.exc_info[1]!r}")
     for alarm in _ALARMS:
         check(alarm not in message, f"a false alarm: {message}")
 

@@ -1,6 +1,5 @@
 """The real backup service and its copiers, as simulated processes."""
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -67,15 +66,12 @@ class BackupProcess(Process):
 
     writes_backup = True
     plan: BackupPlan
-    stop: asyncio.Event
-    """Setting it has the effect of SIGTERM."""
     metrics: BackupMetrics | None = None
     """None while the process starts."""
 
     def forget(self) -> None:
         """See Process."""
         super().forget()
-        self.stop = asyncio.Event()
         self.metrics = None
 
     def _context(self, connection: MemoryBroker) -> BackupContext:

@@ -8,6 +8,7 @@ exactly once. All randomness comes from the `NetworkModel`.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextvars import Context
 from typing import Any, Protocol
 
 Action = Callable[..., None]
@@ -103,7 +104,8 @@ class DelayedActions:
 
     def _set_timer(self) -> None:
         at_s = max(self._sent[0][0], self._delayed_until_s)
-        self._timer = asyncio.get_running_loop().call_at(at_s, self._arrive)
+        # What happens at the other end is no work of the sender's process.
+        self._timer = asyncio.get_running_loop().call_at(at_s, self._arrive, context=Context())
 
     def _arrive(self) -> None:
         self._timer = None  # one that was set before `finish` may find nothing left

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from infra.broker.port import DisconnectedError, NoResponseError
+from infra.fail_stop import fail_stop
 from simulation.broker.jetstream import JetStream
 from simulation.broker.link import NetworkModel, TcpConnection
 
@@ -53,6 +54,10 @@ class Subscription:
     context: Context = field(default_factory=copy_context)
     """Tells which process subscribed."""
 
+    def handle(self, data: bytes) -> None:
+        """Call the handler as the process that subscribed."""
+        self.context.copy().run(self.handler, data)
+
     async def end(self) -> None:
         """See the port."""
         self.is_ended = True
@@ -76,9 +81,7 @@ class Exchange(JetStream):
         for subscription in self._recipients(subject, self.subscriptions):
             connection = subscription.connection
             content = b"" if subject in connection.blanked_subjects else data
-            connection.session.down.publish(
-                subject, connection.deliver, subscription.handler, content
-            )
+            connection.session.down.publish(subject, connection.deliver, subscription, content)
 
     def route(
         self, requester: TcpConnection, request: OpenRequest, subject: str, data: bytes
@@ -128,7 +131,6 @@ class MemoryMessages:
         """Returns how long the next request waits before this connection handles it."""
         self._is_cut = False
         self._closed = asyncio.Event()
-        self._bug: Exception | None = None
         self._reconnected = asyncio.Event()
         self._response_tasks: dict[asyncio.Task[None], None] = {}
 
@@ -147,7 +149,7 @@ class MemoryMessages:
     async def subscribe(self, subject: str, handler: Handler, *, queue: str = "") -> Subscription:
         """See the port."""
         self._check_connected()
-        subscription = Subscription(self, handler, queue)
+        subscription = Subscription(self, fail_stop(handler), queue)
         self._server.subscriptions.setdefault(subject, []).append(subscription)
         return subscription
 
@@ -177,8 +179,6 @@ class MemoryMessages:
     async def closed(self) -> None:
         """See the port."""
         await self._closed.wait()
-        if self._bug is not None:
-            raise self._bug
 
     # --- requests ---
 
@@ -221,23 +221,16 @@ class MemoryMessages:
 
     # --- internals ---
 
-    def deliver(self, handler: Handler, data: bytes) -> None:
+    def deliver(self, subscription: Subscription, data: bytes) -> None:
         """Call a subscriber's handler with a published message."""
         if self._server.network_model is not None:
-            self._handle(handler, data)
+            subscription.handle(data)
         else:  # not within the publisher's call
-            asyncio.get_running_loop().call_soon(self._deliver_soon, handler, data)
+            asyncio.get_running_loop().call_soon(self._deliver_soon, subscription, data)
 
-    def _deliver_soon(self, handler: Handler, data: bytes) -> None:
+    def _deliver_soon(self, subscription: Subscription, data: bytes) -> None:
         if self.is_connected:
-            self._handle(handler, data)
-
-    def _handle(self, handler: Handler, data: bytes) -> None:
-        try:
-            handler(data)
-        except Exception as bug:  # noqa: BLE001  # raised by `closed`
-            self._bug = bug
-            self._closed.set()
+            subscription.handle(data)
 
     def _check_connected(self) -> None:
         if not self.is_connected:

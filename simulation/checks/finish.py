@@ -14,8 +14,9 @@ from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.audit.records import AccountSettings
 from simulation.audit.refunds import refundable
+from simulation.cases import KEYS_INDEXED
 from simulation.checks.changes import Changes
-from simulation.checks.history import check_history
+from simulation.checks.history import check_history, has_indexed_keys
 from simulation.checks.queries import Queries
 from simulation.checks.states import replay, state_of
 from simulation.clients.owner import WatchingOwner
@@ -66,6 +67,9 @@ class FinalChecks:
             await self._until(owner.overstaying, _READY_S_MAX)
         for reader in self._world.readers:
             self._world.crash(reader)
+            for partition in sorted(reader.settings.served):
+                folder = history_folder(reader.settings.data_dir, partition, "reader")
+                self._world.cases[KEYS_INDEXED] += has_indexed_keys(folder)
         await self._check_readers(self._gateway())
 
     async def check_settled(self) -> None:

@@ -7,7 +7,7 @@ from random import Random
 
 from contracts.slot_map import SlotMap
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.partition_store import PartitionStore
+from infra.storage.partition_store import PartitionStore, read_snapshot
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.books import check
 from simulation.broker.jetstream import Stream
@@ -38,6 +38,15 @@ def damage(
         content[at] ^= 1 << rng.randrange(8)
         file.write_bytes(content)
     return how, file
+
+
+def has_indexed_keys(folder: Path) -> bool:
+    """Return whether a reader's intact files have idempotency keys in the index of a segment."""
+    try:
+        files, _ = read_snapshot(folder)
+    except CorruptFileError:
+        return False
+    return any(segment.hash_count for segment in files.segments)
 
 
 def check_history(folder: Path, journal: Stream, partition: int, slots: SlotMap) -> None:

@@ -52,6 +52,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_totals",
         "_flushing_totals",
         "known",
+        "flush_count",
         "account_table",  # only used for batches
     }
 )

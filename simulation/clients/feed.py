@@ -11,7 +11,6 @@ from proxy.requests.feed_cursor import FeedCursor
 from proxy.responses.events import PartitionRecord
 from simulation.audit.books import Books, check
 from simulation.cases import FEED_CROSSED_SPLIT
-from simulation.processes import unless_gone
 from simulation.world import World
 
 _PAGES: Final = (7, 40, 200)
@@ -37,13 +36,10 @@ class FeedConsumer:
         if not proxy.is_alive or proxy.gateway is None:
             return False
         cursor = self._cursor or proxy.gateway.feed.start()
-        reading = proxy.gateway.feed.page(cursor, limit=self._rng.choice(_PAGES), wait_ms=0)
         try:
-            page = await unless_gone(asyncio.ensure_future(reading), proxy)
+            page = await proxy.gateway.feed.page(cursor, limit=self._rng.choice(_PAGES), wait_ms=0)
         except Problem as problem:
             check(problem.kind is not HISTORY_REPLACED, f"the feed has lost {cursor}")
-            return False
-        if page is None:
             return False
         has_crossed = len(page.cursor.positions) > len(cursor.positions)
         self._world.cases[FEED_CROSSED_SPLIT] += has_crossed and self._cursor is not None

@@ -41,7 +41,7 @@ class WatchingOwner:
             self._oldest_sequence = oldest.sequence
             self._ended = asyncio.Event()
             proxy.watches.watch(self, self._account.account_id, None)
-            await unless_gone(asyncio.ensure_future(self._ended.wait()), proxy)
+            await unless_gone(asyncio.ensure_future(self._ended.wait()), proxy.gone)
 
     def deliver(self, update: Update) -> None:
         """See Listener."""

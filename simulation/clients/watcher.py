@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextvars import Context
 from random import Random
 from typing import Final
 
@@ -45,7 +46,7 @@ class Watcher:
             for account_id in account_ids:
                 watches.watch(self, account_id, self._cursors.get(account_id))
             churn = asyncio.create_task(self._churn(watches, account_ids))
-            await unless_gone(asyncio.ensure_future(self._left.wait()), proxy)
+            await unless_gone(asyncio.ensure_future(self._left.wait()), proxy.gone)
             churn.cancel()
             self._left.set()
             for account_id in account_ids:
@@ -64,6 +65,9 @@ class Watcher:
 
     def deliver(self, update: Update) -> None:
         """See Listener."""
+        Context().run(self._take, update)  # the client is no part of the proxy's process
+
+    def _take(self, update: Update) -> None:
         message = update.message
         if self._left.is_set():
             return

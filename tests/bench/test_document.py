@@ -34,7 +34,7 @@ def test_a_missing_marker_is_an_error() -> None:
 
 
 def test_the_document_has_markers_for_every_table() -> None:
-    for name in (*KINDS, HEADLINE, "capacity"):
+    for name in (*KINDS, HEADLINE, "capacity", "million", "million-baseline"):
         text = ELSEWHERE.get(name, DOCUMENT).read_text()
         assert replaced(text, name, "x") != text
 

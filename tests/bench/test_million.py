@@ -1,259 +1,168 @@
-"""The arithmetic of a group's limits, the played peers, and the comparison of two releases."""
+"""`make million`: its requests, its checks, its tables, and small runs of real wallets."""
 
-from math import inf
+import os
+import subprocess
+import sys
 from pathlib import Path
+from typing import Any
+from uuid import UUID
 
+import pyarrow as pa
 import pytest
-import yaml
-from msgspec import to_builtins
-from msgspec.structs import replace
+from msgspec import structs, to_builtins
 
-from bench.document import KINDS
-from bench.million.check import count_played, count_real
-from bench.million.load import Load
-from bench.million.progress import (
-    Sample,
-    backlog_of,
-    latency_of,
-    snapshot_rate,
-    top_rate,
-    truncation_rate,
-)
-from bench.million.sizes import measure_size
-from bench.million.stages import measure_round
-from bench.million.writer import AppendTime
-from bench.paired import alternate
-from bench.reports.estimates import Pairs, pairs_row
-from bench.reports.million import (
-    Backlog,
-    Plan,
-    Round,
-    Size,
-    Stage,
-    offer_verdict,
-    require_bounds,
-    size_rows,
-    stage_rows,
-    verdict,
-)
-from bench.settings import BenchError
+from bench.document import whole_wallet_texts
+from bench.million import resources
+from bench.million.plan import LOADS, Plan
+from bench.million.requests import build_requests
+from bench.million.run import run_once
+from bench.million.sender import Outcomes, check_outcomes
+from bench.reports.million import RESULT_KIND, Measurement, Run, report
+from bench.reports.results import write_document
+from bench.rig.wallet import PROGRAM
+from bench.settings import BenchError, Settings
+from ewallet_client._batch_split import split
 from tests.support.platforms import needs_linux
 
-STEADY = Backlog(0.2, 0.2, 0.5)
-SMALL = Plan(groups=3, rows=1_000, rate=10_000, accounts=3_000)
+SMALL = Plan(transfers=4_000, rows=2_000, accounts=50)
+MACHINE = dict.fromkeys(("cpu", "cores", "kernel", "python", "filesystem", "fsync_us"), 2)
 
 
-def rounds(*writer_limits: float, backlog: Backlog = STEADY) -> list[Round]:
-    reader = Stage("reader", 3e6, backlog, {})
-    return [
-        Round(Plan(), {"writer": Stage("writer", limit, STEADY, {}), "reader": reader})
-        for limit in writer_limits
+def table_of(body: bytes) -> Any:
+    return pa.ipc.open_stream(body).read_all()
+
+
+def stream_of(**columns: Any) -> bytes:
+    table = pa.table(columns)
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, table.schema) as writer:
+        writer.write_table(table)
+    return bytes(sink.getvalue())
+
+
+def test_every_character_of_an_id_is_random_and_no_id_recurs() -> None:
+    requests = build_requests(SMALL)
+    bodies = [requests.oldest, *requests.timed]
+    ids = [each for body in bodies for each in table_of(body)["transaction_id"].to_pylist()]
+    assert len(set(ids)) == 6_000
+    assert [len(set(characters)) for characters in zip(*ids, strict=True)] == [64] * 24
+
+
+def test_the_hard_load_names_accounts_and_transfers_by_uuids() -> None:
+    plan = structs.replace(LOADS["hard"], transfers=100, rows=100, accounts=50)
+    table = table_of(build_requests(plan).oldest)
+    for name in ("transaction_id", "from_account_id", "to_account_id"):
+        assert all(str(UUID(each, version=4)) == each for each in table[name].to_pylist())
+
+
+def test_the_python_client_sends_the_same_dictionary_encoded_requests() -> None:
+    body = build_requests(SMALL).oldest
+    table = table_of(body)
+    assert pa.types.is_dictionary(table["from_account_id"].type)
+    assert [batch.encode() for batch in split(table)] == [body]
+
+
+def test_an_outcome_that_is_rejected_or_belongs_to_another_transfer_fails_the_run() -> None:
+    request = stream_of(transaction_id=["a", "b"])
+
+    def response(ids: str, status: str, code: str | None = None) -> bytes:
+        return stream_of(
+            transaction_id=list(ids),
+            status=pa.array(["completed", status]).dictionary_encode(),
+            code=pa.array([None, code], pa.string()).dictionary_encode(),
+            replayed=[True, False],
+        )
+
+    assert check_outcomes(request, response("ab", "completed")) == Outcomes(pending=0, replayed=1)
+    assert check_outcomes(request, response("ab", "pending")).pending == 1
+    with pytest.raises(BenchError, match="rejected: insufficient_funds"):
+        check_outcomes(request, response("ab", "rejected", "insufficient_funds"))
+    with pytest.raises(BenchError, match="transaction ids"):
+        check_outcomes(request, response("ba", "completed"))
+
+
+def test_a_containers_limit_counts_as_the_free_memory(tmp_path: Path) -> None:
+    (tmp_path / "proc").mkdir()
+    (tmp_path / "proc/meminfo").write_text("MemFree: 1 kB\nMemAvailable:  16000000 kB\n")
+    assert resources.free(tmp_path, root=tmp_path).memory_bytes == 16_384_000_000
+    (tmp_path / "sys/fs/cgroup").mkdir(parents=True)
+    (tmp_path / "sys/fs/cgroup/memory.max").write_text("2000000000\n")
+    assert resources.free(tmp_path, root=tmp_path).memory_bytes == 2_000_000_000
+
+
+def runs(*rates: float, **figures: Any) -> list[Run]:
+    common: dict[str, Any] = {"proxies": 2, "load_s": 1, "sender_us": 0, "retry_count": 0}
+    return [Run(per_second=rate, peak_mib={}, **common, **figures) for rate in rates]
+
+
+def test_the_report_gives_the_median_ratio_of_the_rounds_and_names_the_settings() -> None:
+    text = report(Measurement(Plan(gomaxprocs=1), runs(300, 200, 800), runs(100, 200, 400)))
+    assert "200 300 2.00 (1.00 to 3.00)" in " ".join(text.split())
+    assert "300 transfers a second, with 1 partition, 2 proxies, GOMAXPROCS=1, 4 conn" in text
+    assert "`ewallet verify` was skipped" in text
+
+
+def test_the_page_joins_the_last_run_of_each_whole_load(tmp_path: Path) -> None:
+    measurements = [
+        Measurement(LOADS["hard"], runs(3), []),
+        Measurement(Plan(), runs(100), []),
+        Measurement(Plan(proxies=1), runs(10), runs(5)),
+        Measurement(LOADS["long"], runs(8), []),
+        Measurement(Plan(crash=True), runs(77, recovery_s=3), runs(77, recovery_s=2)),
+        Measurement(SMALL, runs(99), runs(99)),
     ]
+    for number, measured in enumerate(measurements):
+        settings = Settings(results=tmp_path / "new")
+        path = write_document(
+            RESULT_KIND, "bench.million", settings, MACHINE, measurement=to_builtins(measured)
+        )
+        path.rename(tmp_path / f"{RESULT_KIND}-2{number}.json")
+    texts = whole_wallet_texts(tmp_path)
+    assert texts["million"].startswith("|  | standard | long | hard |")
+    assert "| transfers a second | 10 | 8 | 3 |" in texts["million"]
+    assert "| transfers a second | 5 | 10 | 2.00 |" in texts["million-baseline"]
+    assert "| recovery after kill -9, s | 2.0 | 3.0 | 1.50 |" in texts["million-baseline"]
 
 
-def test_the_million_is_claimed_only_if_every_stage_reaches_it_in_the_median() -> None:
-    assert verdict(rounds(0.9e6, 1.5e6, 1.7e6)).endswith("that of the writer, at 1.50 million.")
-    assert verdict(rounds(0.9e6, 999_999, 1.3e6)).endswith(
-        "writer stage is limited to 0.99 million."
-    )
+def million(folder: Path, options: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    environment = os.environ | variables | {"BENCH_RESULTS": str(folder)}
+    command = [sys.executable, "-m", "bench.million", *options.split()]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_a_growing_backlog_rules_the_million_out() -> None:
-    text = verdict(rounds(2e6, backlog=Backlog(1.0, 1.6, 2.0)))
-    assert text.startswith("**64 groups don't carry 1,000,000 transfers a second")
-    assert text.endswith("the backlog of the reader stage grows.")
+@needs_linux("/proc")
+@pytest.mark.slow
+def test_a_load_that_does_not_fit_the_machine_is_not_started(tmp_path: Path) -> None:
+    ended = million(tmp_path, f"--transfers {10**15}")
+    assert (ended.returncode, ended.stdout) == (1, "")
+    assert "GB of memory" in ended.stderr
+    assert "GB of disk" in ended.stderr
 
 
-def test_a_steady_backlog_that_would_make_proxies_resend_rules_the_million_out() -> None:
-    text = verdict(rounds(2e6, backlog=Backlog(1.0, 1.0, 1.2)))
-    assert text.endswith("the reader stage lags by up to 1.2 s.")
-
-
-def test_a_stage_at_half_the_scheduled_rate_falls_behind_and_gets_no_higher_limit() -> None:
-    samples = [Sample(at_s, finished=5 * at_s) for at_s in range(121)]
-    assert backlog_of(samples, 0.1, 300) == Backlog(7.25, 12.25, 14.5)
-    assert top_rate(samples, 30, 300) <= 5
-
-
-def test_the_release_check_fails_without_a_margin_of_a_half() -> None:
-    require_bounds(rounds(1.4e6, 1.5e6, 1.6e6))
-    narrow = rounds(1.4e6, 1_499_999, 1.6e6)
-    assert "but not with a margin of 1.5 times" in verdict(narrow)
-    with pytest.raises(BenchError, match=r"the writer stage is limited to 1\.49 million"):
-        require_bounds(narrow)
-
-
-@pytest.mark.parametrize("backlog", [Backlog(0.2, 0.2, 1.2), Backlog(0.1, 0.7, 0.9)])
-def test_the_release_check_fails_if_one_round_of_three_falls_behind(backlog: Backlog) -> None:
-    measured = [*rounds(2e6, 2e6), *rounds(2e6, backlog=backlog)]
-    with pytest.raises(BenchError, match="the reader stage"):
-        require_bounds(measured)
-    _, (*_, at_most, _) = stage_rows(measured)
-    assert at_most == str(backlog.worst_s)
-
-
-def test_a_stage_carries_a_higher_offer_only_within_its_backlog_and_its_limit() -> None:
-    def report(backlog: Backlog, writer_limit: float) -> str:
-        stages = {
-            "writer": Stage("writer", None, backlog, {}),
-            "reader": Stage("reader", None, STEADY, {}),
-        }
-        return offer_verdict(Round(Plan(rate=1_700_000), stages), rounds(writer_limit))
-
-    assert report(STEADY, 1.7e6).endswith("each stage carried its share.")
-    assert "the writer stage is limited to 1.69 million" in report(STEADY, 1.69e6)
-    assert "the writer stage lags by up to 1.2 s" in report(Backlog(1, 1, 1.2), 2e6)
-
-
-# The next tests model stages that get 5 requests a second for 30 s, and then 300 at twice the rate.
-
-
-def arrived(at_s: float) -> int:
-    return min(int(5 * at_s + 5 * max(at_s - 30, 0)), 450)
-
-
-def sampled(steps: list[Sample], until_s: float) -> list[Sample]:
-    times_s = [tenths / 10 for tenths in range(int(10 * until_s))]
-    return [
-        Sample(at_s, max(step.finished for step in steps if step.at_s <= at_s), arrived(at_s))
-        for at_s in times_s
-    ]
-
-
-def truncation(
-    first_look_s: float, part_s: float, full_speed_part_s: float, burst_parts_max: float = inf
-) -> list[Round]:
-    """A part has 10 requests, and is due once NATS has three."""
-    steps = [Sample(0, 0)]
-    now_s = first_look_s
-    burst_parts = 0
-    while steps[-1].finished < 420 and now_s < 180:
-        dropped = steps[-1].finished
-        if arrived(now_s) - dropped > 30 and burst_parts < burst_parts_max:
-            now_s += part_s if now_s < 30 else full_speed_part_s
-            steps.append(Sample(now_s, dropped + 10))
-            burst_parts += 1
-        else:
-            now_s += 11  # the pause, and the request for the snapshots' positions
-            burst_parts = 0
-    samples = sampled(steps, min(now_s + 1, 180))
-    limit = 200_000 * truncation_rate(samples, 30, 150)
-    stage = Stage("truncation", limit, backlog_of(samples, 0.2, 150), {})
-    return [Round(Plan(), {"truncation": stage})]
-
-
-def test_truncation_that_keeps_up_passes_wherever_its_pauses_fall() -> None:
-    for first_look_s in range(11):
-        require_bounds(truncation(first_look_s, 0.5, 0.5))
-
-
-@pytest.mark.parametrize(
-    ("part_s", "full_speed_part_s"), [(2.2, 2.2), (0.5, 1.4), (0.5, 10.5), (0.5, inf), (26, 0.1)]
-)
-def test_truncation_fails_if_it_is_too_slow_in_either_phase(
-    part_s: float, full_speed_part_s: float
-) -> None:
-    for first_look_s in range(11):
-        with pytest.raises(BenchError, match="the truncation stage"):
-            require_bounds(truncation(first_look_s, part_s, full_speed_part_s))
-
-
-@pytest.mark.parametrize("burst_parts_max", [2, 5, 7])
-def test_fast_truncation_fails_if_it_pauses_without_catching_up(burst_parts_max: int) -> None:
-    for first_look_s in range(11):
-        with pytest.raises(BenchError, match="the truncation stage is limited to 0"):
-            require_bounds(truncation(first_look_s, 0.5, 0.5, burst_parts_max))
-
-
-@pytest.mark.parametrize("last_scheduled", [Sample(34, 140), Sample(23, 100)])
-def test_the_standing_age_of_snapshots_does_not_lower_their_limit(last_scheduled: Sample) -> None:
-    steps = [Sample(0, 0), last_scheduled, Sample(45, 250), Sample(65, 450)]
-    assert snapshot_rate(sampled(steps, 70), 30, 150) == 10
-
-
-@pytest.mark.parametrize("per_second", [3, 5, 7.4])
-def test_slow_snapshots_get_no_higher_limit_than_their_speed(per_second: float) -> None:
-    steps = [Sample(0, 0)]
-    while steps[-1].finished < 450:
-        began_s = steps[-1].at_s + 1
-        work_s = (arrived(began_s) - steps[-1].finished) / per_second
-        steps.append(Sample(began_s + work_s, arrived(began_s)))
-    samples = sampled(steps, 200)
-    rate = snapshot_rate(samples, 30, 150)
-    assert 0.8 * per_second < rate <= per_second
-    stage = Stage("snapshots", 200_000 * rate, backlog_of(samples, 0.2, 150), {})
-    with pytest.raises(BenchError, match="the snapshots stage is limited"):
-        require_bounds([Round(Plan(), {"snapshots": stage})])
-
-
-def test_latency_leaves_out_the_requests_at_full_speed() -> None:
-    samples = [Sample(0, 0), Sample(0.25, 1), Sample(2.5, 3), Sample(60, 9)]
-    assert latency_of(samples, gap_s=1, scheduled_count=3) == 0.5
-
-
-def test_the_table_of_sizes_has_the_medians_of_each_size() -> None:
-    sizes = [Size(20_000, limit, 0.5, 0.2) for limit in (3e5, 9e5, 4e5)]
-    assert list(size_rows([*sizes, Size(10_000, 2e5, 0.3, 0.1)])) == [
-        ("10,000", "0.20", "0.3", "0.1"),
-        ("20,000", "0.40", "0.5", "0.2"),
-    ]
-
-
-def test_the_chart_lays_out_the_wallet_that_is_measured() -> None:
-    values = yaml.safe_load(Path("deploy/helm/million.yaml").read_text())
-    plan = Plan()
-    assert values["partitions"] == values["proxy"]["replicas"] == plan.groups
-    assert [int(each["serves"]) for each in values["groups"]] == list(range(plan.groups))
-    setting = {"name": "EWALLET_ARROW_TRANSFERS", "value": str(plan.rows)}
-    assert setting in values["proxy"]["extraEnv"]
-
-
-def test_a_route_carries_a_ninth_of_the_traffic_of_all_groups() -> None:
-    writer = Stage("writer", 1, STEADY, {"writer nats_bytes": 500, "bench nats_bytes": 7})
-    reader = Stage("reader", 1, STEADY, {"reader nats_bytes": 200})
-    measured = Round(Plan(groups=2), {"writer": writer, "reader": reader})
-    assert measured.route_traffic().byte_count == pytest.approx(2 * (500 + 2 * 200) / 9)
-
-
-@needs_linux("/proc and CPU affinity")
+@needs_linux("/proc")
 @pytest.mark.server
 @pytest.mark.slow
 @pytest.mark.nightly
-async def test_every_stage_of_a_small_group_finishes_its_share(tmp_path: Path) -> None:
-    measured = await measure_round(Load(SMALL, 10, 10), tmp_path)
-    assert len(list(stage_rows([measured]))) == 10
-    offered = replace(measured, plan=replace(SMALL, rate=17_000))
-    kind = KINDS["million"]
-    texts = kind.texts("", [kind.summary(**each) for each in to_builtins([measured, offered])])
-    assert "Offered 17,000 a second" in texts["million"]
-    assert "TB of journal" in texts["million"]
+def test_a_small_run_is_verified_and_never_touches_the_callers_backup(tmp_path: Path) -> None:
+    backup = tmp_path / "real-backup"
+    backup.mkdir()
+    results = tmp_path / "results"
+    options = "--transfers 4000 --rows 2000 --accounts 50 --proxies 1"
+    ended = million(results, options, EWALLET_BACKUP=str(backup))
+    assert ended.returncode == 0, ended.stderr
+    assert "CPU µs per transfer" in ended.stdout
+    assert "`ewallet verify` found nothing" in ended.stdout
+    assert [path.suffix for path in results.iterdir()] == [".json"]
+    assert not any(backup.iterdir())
 
 
-@needs_linux("/proc and CPU affinity")
+@needs_linux("/proc")
 @pytest.mark.server
 @pytest.mark.slow
 @pytest.mark.nightly
-async def test_a_size_of_request_gets_its_row_in_the_document(tmp_path: Path) -> None:
-    size = await measure_size(Load(SMALL, 3, 3), tmp_path, AppendTime(0, 0))
-    kind = KINDS["sizes"]
-    assert "| 1,000 |" in kind.texts("", [kind.summary(**to_builtins(size))])["sizes"]
-
-
-@needs_linux("/proc and CPU affinity")
-@pytest.mark.server
-@pytest.mark.slow
-@pytest.mark.nightly
-async def test_played_peers_send_a_writer_what_real_ones_do(tmp_path: Path) -> None:
-    load = Load(SMALL, 2)
-    real = await count_real(load, tmp_path, request_s=0)
-    played = await count_played(load, tmp_path, request_s=0)
-    assert played["steps, messages"] == 2 * 2 * 2  # requests, peers, credits and acknowledgements
-    for name in ("commands, bytes", "steps, bytes"):
-        assert played[name] == pytest.approx(real[name], rel=0.25)  # a stall causes smaller frames
-
-
-def test_two_releases_are_compared_within_each_round_after_a_warm_up() -> None:
-    before = iter([1.0, 100.0, 400.0])
-    after = iter([9.0, 125.0, 500.0])
-    pairs = Pairs("mix", *alternate([lambda: next(before), lambda: next(after)], rounds=2))
-    assert pairs_row(pairs) == ("mix", "200", "250", "1.25 ± 0.00")
+def test_a_balance_that_is_one_cent_off_fails_the_run_even_after_a_crash(tmp_path: Path) -> None:
+    plan = structs.replace(SMALL, proxies=1, singles=20, crash=True)
+    requests = build_requests(plan)
+    requests.net_minor[-1] += 1
+    with pytest.raises(BenchError, match=f"{requests.account_ids[-1]} changed by"):
+        run_once(plan, requests, tmp_path, PROGRAM, verifies=False)

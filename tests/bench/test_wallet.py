@@ -1,9 +1,15 @@
-"""The addresses that are read from the output of `ewallet up`."""
+"""The addresses that are read from the output of `ewallet up`, and the restarts in it."""
+
+from functools import partial
+from pathlib import Path
 
 import pytest
 
+from bench.rig.processes import started
 from bench.rig.wallet import monitor_url
 from bench.settings import BenchError
+from ewallet.host.child import RESTARTED
+from infra.fail_stop import ABORTING
 
 ANNOUNCEMENT = """\
 API          http://127.0.0.1:8080  (documentation at http://127.0.0.1:8080/docs)
@@ -19,3 +25,23 @@ def test_the_monitoring_address_is_found() -> None:
 def test_a_missing_address_is_an_error_that_shows_the_output() -> None:
     with pytest.raises(BenchError, match="ready"):
         monitor_url("ready: http://127.0.0.1:8080")
+
+
+@pytest.mark.parametrize("line", [f"reader exited with code 1 {RESTARTED} at once", ABORTING])
+def test_a_benchmark_fails_if_a_service_has_crashed(line: str, tmp_path: Path) -> None:
+    argv = ["sh", "-c", f"echo {line}; echo ready; exec sleep 600"]
+    with (
+        pytest.raises(BenchError, match="has crashed"),
+        started(argv, log=tmp_path / "ewallet.log", ready="ready"),
+    ):
+        pass
+
+
+def test_a_benchmark_tolerates_only_the_kills_that_it_has_planned(tmp_path: Path) -> None:
+    line = f"reader was killed by SIGKILL {RESTARTED} at once"
+    argv = ["sh", "-c", f"echo {line}; echo {line}; echo ready; exec sleep 600"]
+    run = partial(started, argv, log=tmp_path / "ewallet.log", ready="ready")
+    with run(killed_pids=[7, 8]):
+        pass
+    with pytest.raises(BenchError, match="has crashed"), run(killed_pids=[7]):
+        pass

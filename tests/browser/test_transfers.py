@@ -120,7 +120,7 @@ def test_a_rejection_says_what_to_do_and_a_second_try_can_work(
 def test_the_list_shows_outcomes_and_links_to_receipts(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("list-payer", "10"), wallet.open("list-payee")
     wallet.pay(payer, payee, "1.00", "list-1")
-    wallet.reject(payer, payee, "1234.00", "list-2")
+    wallet.reject(payer, payee, "1234.00", "console-list-2")
     visit.expected = "status of 404"
     page = visit.go("transfers")
     rows = page.get_by_role("table", name="All transfers").locator("tbody tr")
@@ -131,6 +131,10 @@ def test_the_list_shows_outcomes_and_links_to_receipts(visit: Visit, wallet: Bro
     expect(receipt(page)).to_contain_text("No money moved. Send less")
     receipt(page).get_by_role("link", name="Try again").click()
     expect(form(page).get_by_label("Amount")).to_have_value("1234.00")
+    wallet.reject(payer, payee, "1234.00", "list-3")  # its sender may retry under another id
+    visit.go(f"transfers/{payer}/list-3")
+    expect(receipt(page)).to_contain_text("a new transfer here could pay twice")
+    expect(receipt(page).get_by_role("link", name="Try again")).to_have_count(0)
     visit.go(f"transfers/{payer}/list-9")
     expect(page.locator("main")).to_contain_text(f"{payer} has made no transfer with this id")
 

@@ -9,7 +9,11 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from contracts.coordination import Coordination
+from contracts.limits import ID_LENGTH_MAX
 from ewallet_client import AsyncWalletClient, RejectedError
+from ewallet_client._batch_split import split
+from proxy.requests.arrow import read_transfers
 from tests.proxy.conftest import run_wallet
 from tests.support.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
 
@@ -204,3 +208,41 @@ async def test_tables_with_other_ids_that_a_tool_would_rewrite_are_paid_with_one
         assert len(warned) == 1
         outcomes += [each async for each in wallet.transfer_batch(tables, allow_float_ids=True)]
         assert {each["status"] for each in outcomes} == {"completed"}
+
+
+def sent_tables(transfers: pa.Table, batch_size: int) -> list[pa.Table]:
+    bodies = [batch.encode() for batch in split(transfers, batch_size=batch_size)]
+    return [pa.ipc.open_stream(body).read_all() for body in bodies]
+
+
+def test_categorical_accounts_are_sent_as_dictionaries_of_what_each_request_uses() -> None:
+    payers = pa.DictionaryArray.from_arrays([2, 0], ["ann", "unused", "shop"])
+    first, second = sent_tables(table(from_account_id=payers), batch_size=1)
+    assert first["from_account_id"].chunk(0).dictionary.to_pylist() == ["shop"]
+    assert second["from_account_id"].chunk(0).dictionary.to_pylist() == ["ann"]
+    assert first["to_account_id"].type == pa.string()
+
+
+@pytest.mark.parametrize(("count", "index_bits"), [(128, 8), (129, 16), (32_768, 16), (32_769, 32)])
+def test_a_dictionary_has_the_narrowest_indices_that_fit(count: int, index_bits: int) -> None:
+    payees = pa.array([f"payee-{number}" for number in range(count)])
+    rows = table().take([0] * count).set_column(2, "to_account_id", payees.dictionary_encode())
+    [sent] = sent_tables(rows, batch_size=count)
+    assert sent["to_account_id"].type.index_type.bit_width == index_bits
+    assert sent["to_account_id"].to_pylist() == payees.to_pylist()
+
+
+def test_dictionaries_of_the_longest_account_ids_stay_within_the_wallets_limit() -> None:
+    longest = categorical(["a" * ID_LENGTH_MAX])
+    rows = table(from_account_id=longest, to_account_id=longest, currency=categorical(["USD"]))
+    [batch] = split(rows.take([0] * 10_000))
+    assert read_transfers(batch.encode(), Coordination.CHOREOGRAPHY, None).is_valid.all()
+
+
+async def test_a_missing_categorical_account_makes_only_its_row_invalid(
+    wallet: AsyncWalletClient,
+) -> None:
+    payees = pa.array([None, "42"]).dictionary_encode()
+    invalid, paid = await send(wallet, table(to_account_id=payees))
+    assert [each["field"] for each in invalid["errors"]] == ["to_account_id"]
+    assert paid["status"] == "completed"

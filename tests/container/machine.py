@@ -13,6 +13,7 @@ from ewallet.host.ports import free_loopback_ports
 from tests.e2e.cluster import BUILD_S_MAX, PYTHON_IMAGE, REPOSITORY, TAG
 from tests.support.certificates import make_certificate
 from tests.support.polling import until
+from tests.support.restarts import unplanned_restarts
 
 IMAGE: Final = f"ewallet-embedded:{TAG}"
 
@@ -60,6 +61,8 @@ class Machine:
         self.url = f"https://127.0.0.1:{self.port}"
         self.etc = home / "etc"
         self.certificate = self.etc / "cert.pem"
+        self.planned_restarts: list[str] = []
+        """See `unplanned_restarts`."""
         self._replacements = {
             r"(?<= )wallet(?=[\s:])": self.name,
             r"(?<=:ro )ewallet": IMAGE,
@@ -71,6 +74,8 @@ class Machine:
 
     def run(self, script: str, *, status: int = 0) -> str:
         """Run commands that use the page's names."""
+        if "docker rm" in script:
+            self.check_restarts()
         for shown, actual in self._replacements.items():
             script = re.sub(shown, actual, script)
         return shell(script, status=status)
@@ -109,6 +114,15 @@ class Machine:
     def log(self) -> str:
         return shell(f"docker logs {self.name}")
 
+    def check_restarts(self) -> None:
+        """Fail after an unplanned restart of a process. Call it before the container is removed."""
+        log = shell(f"docker logs {self.name} || true")  # there may be no container
+        restarts = unplanned_restarts(log, self.planned_restarts)
+        assert not restarts, "\n".join(restarts[:3])
+
     def destroy(self) -> None:
-        """Delete the container and its volume."""
-        shell(f"docker rm --force --volumes {self.name}; docker volume rm --force {self.name}")
+        """Delete the container and its volume, and fail after an unplanned restart."""
+        try:
+            self.check_restarts()
+        finally:
+            shell(f"docker rm --force --volumes {self.name}; docker volume rm --force {self.name}")

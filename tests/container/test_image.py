@@ -129,6 +129,7 @@ def test_payments_survive_a_kill_an_upgrade_and_the_loss_of_the_machine(
 
     # A new container finds every acknowledged payment on the volume.
     completed = asyncio.run(pay_until_killed(machine, key))
+    machine.check_restarts()
     shell(f"docker rm {machine.name}")
     machine.start()
     check_payments(machine, key, completed)

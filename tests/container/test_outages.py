@@ -18,6 +18,7 @@ from tests.container.machine import IMAGE, Machine, block, build_image, shell
 from tests.e2e.cluster import gateway, missing_for_docker
 from tests.s3.seaweed import new_prefix, running_seaweed
 from tests.support.polling import until
+from tests.support.restarts import PLANNED_ON_A_FULL_DISK
 from tests.system.commands import COMMAND_S_MAX
 
 pytestmark = [pytest.mark.external, pytest.mark.server]
@@ -98,6 +99,7 @@ async def test_it_uses_space_that_is_freed_after_a_start_on_a_nearly_full_volume
 def test_it_pays_again_whenever_a_full_volume_has_room_and_loses_no_payment(
     machine: Machine,
 ) -> None:
+    machine.planned_restarts += PLANNED_ON_A_FULL_DISK
     key = start_on_small_volume(machine, free_mb=100)
     paid = 0
     for outages in range(2):

@@ -1,21 +1,26 @@
 """Columnar batches are equivalent to the same commands and events sent singly."""
 
+import re
 from typing import Any
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.chain import Chained, Tip, verify_frame
+from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.batches import (
     COMPLETED,
     DUPLICATE,
     InvalidBatchError,
     Outcomes,
     TransferBatch,
+    accounts_of,
     columns_of,
+    joined_by_spaces,
+    texts_in,
     transfers_of,
 )
 from contracts.messages.commands import Caller, Transfer
@@ -129,3 +134,36 @@ def test_arbitrary_column_bytes_raise_only_invalid_batch_error(data: st.DataObje
     ids = "".join(each.transaction_id for each in found)
     assert ids == columns.get("transaction_ids", BATCH.transaction_ids)
     assert min(each.amount_minor for each in found) > 0
+
+
+ID = re.compile(rf"[A-Za-z0-9_:.@-]{{1,{ID_LENGTH_MAX}}}")
+OF_ONE_LENGTH = [
+    st.lists(st.text("ab@", min_size=length, max_size=length), min_size=1, max_size=5)
+    for length in (0, 1, 3, 4, ID_LENGTH_MAX, ID_LENGTH_MAX + 1)
+]
+OF_ANY_LENGTH = st.lists(
+    st.text("ab", max_size=5) | st.text("ab\0é?", max_size=3), min_size=1, max_size=5
+)
+
+
+@example(["a", "bcd"])  # as long as two ids of two characters
+@example(["ab", "", "cdef"])
+@example(["ab\0cd"])  # another separator, where a space could be
+@example(["a", "b" * ID_LENGTH_MAX])
+@given(st.one_of(OF_ONE_LENGTH) | OF_ANY_LENGTH)
+def test_a_batch_has_exactly_the_accounts_that_it_lists_if_each_is_valid(ids: list[str]) -> None:
+    batch = replace(BATCH, account_ids=" ".join(ids))
+    if not all(map(ID.fullmatch, ids)):
+        with pytest.raises(InvalidBatchError):
+            accounts_of(batch)
+        return
+    found = accounts_of(batch)
+    assert found.tolist() == [each.encode() for each in ids]
+    assert joined_by_spaces(found) == batch.account_ids
+
+
+@given(st.lists(st.binary(max_size=9), max_size=6))
+def test_a_text_is_padded_with_zeros_and_never_with_its_neighbour(texts: list[bytes]) -> None:
+    found = texts_in(b"".join(texts), np.array([*map(len, texts)], np.int64))
+    assert found.itemsize % 4 == 0
+    assert found.tobytes() == b"".join(text.ljust(found.itemsize, b"\0") for text in texts)

@@ -87,6 +87,7 @@ def test_a_backup_service_that_starts_on_a_hung_mount_says_so_until_it_is_back(
     try:
         read_log = DataFolder(stack.start().data).log("backup").read_text
         until(read_log, lambda log: "up to date" in log)
+        stack.plan_restarts("backup exited with code 1 .* doesn't respond")
         with hung_mount(location):
             stack.kill("backup")
             until(read_log, lambda log: "doesn't respond" in log)

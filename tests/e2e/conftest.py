@@ -64,7 +64,7 @@ def bucket_access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str
 def ground(first_ground: Ground, request: pytest.FixtureRequest) -> Iterator[Ground]:
     """Return the cluster, or a new one if the last attempt failed and may have left a fault.
 
-    A quarantine fails the test by an assertion, so CI does not retry the timeout that it causes.
+    A quarantine or a crash fails the test by an assertion, so CI doesn't retry its timeout.
     """
     ground, failures = first_ground, request.session.testsfailed
     is_retry = getattr(request.node, "execution_count", 1) > 1  # its first attempt isn't counted
@@ -74,7 +74,7 @@ def ground(first_ground: Ground, request: pytest.FixtureRequest) -> Iterator[Gro
         ground.cluster.up()
         ground.books = PacedBank(ground.cluster.url)
     yield ground
-    ground.cluster.check_no_quarantine()
+    ground.cluster.check_no_hidden_failure()
 
 
 @pytest.fixture

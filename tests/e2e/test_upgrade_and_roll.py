@@ -11,6 +11,7 @@ from contracts.versions import RELEASE
 from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
+from tests.e2e.clients.batches import check_long_batches_work
 from tests.e2e.clients.costs import Cost
 from tests.e2e.clients.draws import check_draws_work
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
@@ -46,7 +47,7 @@ def old_cluster(previous: Checkout, bucket_access: dict[str, str]) -> Iterator[C
     try:
         cluster.up()
         yield cluster
-        cluster.check_no_quarantine()
+        cluster.check_no_hidden_failure()
     finally:
         print(cluster.logs())  # noqa: T201  # pytest shows them only after a failure
         cluster.down(forget=True)
@@ -118,6 +119,7 @@ async def upgrade(cluster: Cluster, load: Load, previous: Checkout) -> None:
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
     await check_draws_work(cluster.url)
+    await check_long_batches_work(cluster.url)  # in frames that the rollback can read
     logs = await asyncio.to_thread(cluster.logs_since, 0)
     assert "is not used" not in logs, "services keep their files"
     await replace_readers_with_a_slow_rebuild(cluster, load)
@@ -129,6 +131,7 @@ async def upgrade(cluster: Cluster, load: Load, previous: Checkout) -> None:
     await check_draws_work(cluster.url)
     await finalize(cluster, load)
     await check_draws_work(cluster.url)
+    await check_long_batches_work(cluster.url)  # the same keys, in narrow columns
 
 
 async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(

@@ -11,6 +11,7 @@ from ewallet.host.child import exit_reason
         (0, "exited with code 0"),
         (3, "exited with code 3"),
         (-9, "was killed by SIGKILL"),
+        (-40, "was killed by signal 40"),
     ],
 )
 def test_an_exit_is_described_by_its_code_or_signal(code: int, reason: str) -> None:

@@ -14,6 +14,7 @@ from ewallet.host.data_folder import (
     write_private,
 )
 from infra.runtime.process import FatalError
+from tests.support.failing_calls import each_call_failing
 
 
 @pytest.fixture
@@ -61,3 +62,22 @@ def test_only_a_log_over_its_size_limit_is_rotated(folder: DataFolder) -> None:
     rotate_log(log, bytes_max=4)
     assert not log.exists()
     assert log.with_name("writer.log.1").read_text() == "12345"
+
+
+def test_no_failed_call_during_a_start_replaces_the_secret_or_makes_a_copy_the_owner(
+    folder: DataFolder, tmp_path: Path
+) -> None:
+    environment = {"EWALLET_BACKUP": str(tmp_path / "backup")}
+    provided = folder.provide_backup(environment)
+    folder.backup_owner.write_text("the original")
+    secret = folder.backup_secret.read_text()
+
+    def start() -> None:
+        assert folder.provide_backup(environment) == provided
+        assert folder.is_copy
+
+    def check() -> None:
+        assert folder.backup_secret.read_text() == secret
+        assert folder.is_copy
+
+    each_call_failing(start, check)

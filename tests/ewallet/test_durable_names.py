@@ -37,6 +37,7 @@ def archive_a_part_that_a_dead_service_renamed(root: Path) -> None:
     [
         back_up,
         archive_a_part_that_a_dead_service_renamed,
+        pytest.param(lambda root: Folder(root).create("recent/1/cuts/1", b"ends"), id="first cut"),
         pytest.param(lambda root: open_data_folder(root / "new" / "wallet"), id="data folder"),
         pytest.param(lambda root: write_files(root / "new", ["a"], root, 1), id="cluster-config"),
         pytest.param(lambda root: StoredCursor(root / "cursor", None).advance("a"), id="cursor"),

@@ -9,6 +9,7 @@ from decimal import Decimal
 
 import pytest
 
+from ewallet.cli.account_file import read_accounts
 from ewallet_client import AsyncWalletClient, WalletClient
 from tests.ewallet.command_line import run
 from tests.proxy.conftest import HttpWallet, run_wallet
@@ -56,6 +57,12 @@ async def test_rejected_accounts_are_reported_by_line_and_field(wallet: HttpWall
     assert result.stdout.startswith("line 5: ann: ")
     assert "currency" in result.stdout.partition("line 6: cy: ")[2]
     assert result.stdout.endswith("1 opened, 1 already open, 2 rejected, 0 pending\n")
+
+
+def test_reading_accounts_reports_its_progress() -> None:
+    fractions: list[float] = []
+    read_accounts(b"account_id,currency\nann,USD\nbob,USD\n", fractions.append)
+    assert fractions == [0.5, 1.0]
 
 
 async def test_a_malformed_file_opens_nothing(wallet: HttpWallet) -> None:

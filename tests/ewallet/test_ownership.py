@@ -51,6 +51,7 @@ def test_root_may_read_a_running_wallet_but_never_writes_to_its_folder(tmp_path:
         assert f"Run this command as {SERVICE_USER}" in ended.stderr, words
 
     try:
+        stack.plan_restarts("backup exited with code 78 .* belongs to")  # it may still be starting
         stack.start()
         give_away(stack.data)
         ewallet("backup", "export", backup, "--data-dir", stack.data)

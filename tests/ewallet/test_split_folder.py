@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 from collections.abc import Callable
 from functools import partial
 from itertools import count
@@ -17,6 +18,7 @@ from ewallet.cli.main import main
 from ewallet.host.data_folder import DataFolder, finish_split, lock_folder, open_data_folder
 from ewallet.host.split_draft import new_draft, share_history
 from infra.runtime.process import FatalError
+from tests.support.failing_calls import each_call_failing
 
 
 class Killed(BaseException):
@@ -93,6 +95,28 @@ async def test_a_split_that_is_killed_at_any_step_leaves_the_old_wallet_or_the_n
         assert files_of(folder) == new
     assert announced == sorted(announced)
     assert set(announced) == {2, 4}
+
+
+@pytest.mark.slow
+def test_a_committed_split_is_finished_whichever_check_for_a_file_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    folder = old_wallet(tmp_path / "wallet")
+    with new_draft(folder) as draft:
+        fill(draft, 4)
+    committed = shutil.copytree(folder.root, tmp_path / "committed")
+    finish_split(folder)
+    finished = files_of(folder)
+
+    def check() -> None:
+        finish_split(folder)
+        assert files_of(folder) == finished
+        shutil.rmtree(folder.root)
+        shutil.copytree(committed, folder.root)
+
+    check()
+    each_call_failing(partial(finish_split, folder), check, "stat")
 
 
 async def test_the_start_that_finishes_a_split_of_a_1_2_wallet_finds_its_past(

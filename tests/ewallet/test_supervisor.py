@@ -1,6 +1,7 @@
 """The supervisor with real processes: small programs that write a trace."""
 
 import asyncio
+import errno
 import gc
 import os
 import re
@@ -16,6 +17,7 @@ import pytest
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
 from ewallet.host.child import Child, Program
+from ewallet.host.data_folder import LOG_BYTES_MAX
 from infra.runtime.process import FatalError
 from tests.support.platforms import LIKE_MACOS, is_alive
 
@@ -167,12 +169,89 @@ async def test_a_killed_child_is_restarted_and_the_others_keep_running(stage: St
 
 
 @pytest.mark.slow
-async def test_a_child_that_keeps_dying_is_restarted_until_it_lives(stage: Stage) -> None:
+async def test_a_child_that_keeps_dying_is_restarted_a_second_apart_until_it_lives(
+    stage: Stage,
+) -> None:
+    clock = asyncio.get_running_loop().time
+    began_s = clock()
     running = stage.supervise(stage.child("a", "die", "die", "die", "run"))
     await until(lambda: stage.was_ready)
     assert stage.trace() == ["started a"] * 4
+    assert clock() - began_s >= 3  # a slow machine can't make this fail
     stage.stop.set()
     assert await running is True
+
+
+async def check_restart(stage: Stage, child: Child, harm: Callable[[], object]) -> None:
+    """Start a child, call `harm`, and kill the child. It must run again."""
+    running = stage.supervise(child)
+    await until(lambda: running.done() or stage.was_ready)
+    assert child.process_id is not None, running
+    harm()
+    os.kill(child.process_id, signal.SIGKILL)
+    await until(lambda: running.done() or stage.trace().count("started a") == 2)
+    stage.stop.set()
+    assert await running is True
+    assert stage.trace() == ["started a", "started a", "stopped a"]
+
+
+async def test_a_child_whose_log_can_be_neither_read_nor_written_is_restarted(stage: Stage) -> None:
+    def replace_log_by_folder() -> None:
+        (stage.folder / "a.log").unlink()
+        (stage.folder / "a.log").mkdir()
+
+    await check_restart(stage, stage.child("a"), replace_log_by_folder)
+
+
+async def test_a_child_whose_log_cannot_be_rotated_runs(stage: Stage) -> None:
+    (stage.folder / "a.log").touch()
+    os.truncate(stage.folder / "a.log", LOG_BYTES_MAX + 1)
+    (stage.folder / "a.log.1").mkdir()
+    await check_restart(stage, stage.child("a"), (stage.folder / "a.log.1").rmdir)
+    assert (stage.folder / "a.log.1").is_file(), "each start tries again"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "error", [OSError(errno.ENOMEM, "Cannot allocate memory"), MemoryError()], ids=repr
+)
+async def test_a_restart_that_fails_is_tried_again(
+    stage: Stage, error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_once(*_arguments: object, **_options: object) -> None:
+        monkeypatch.undo()
+        raise error
+
+    await check_restart(
+        stage, stage.child("a"), lambda: monkeypatch.setattr(subprocess, "Popen", fail_once)
+    )
+
+
+@pytest.mark.slow
+async def test_checks_that_raise_an_error_are_repeated(
+    stage: Stage, caplog: pytest.LogCaptureFixture
+) -> None:
+    readiness_errors = [MemoryError()]
+    liveness_errors = [RuntimeError("can't start new thread")]
+
+    async def await_ready(process: asyncio.subprocess.Process) -> bool:
+        if readiness_errors:
+            raise readiness_errors.pop()
+        return await await_ready_line(process)
+
+    async def await_failure(_process_id: int) -> str:
+        if liveness_errors:
+            raise liveness_errors.pop()
+        return "it is stuck"
+
+    program = stage.child("a", "run", "hang").program
+    child = Child(replace(program, await_ready=await_ready, liveness_checks=[await_failure]))
+    running = stage.supervise(child)
+    await until(lambda: running.done() or stage.trace().count("started a") == 2)
+    stage.stop.set()
+    assert await running is True
+    assert "MemoryError" in caplog.text
+    assert "can't start new thread" in caplog.text
 
 
 async def test_a_fatal_error_at_startup_stops_the_others_and_is_quoted(

@@ -98,7 +98,7 @@ async def test_rejected_transfers_are_reported_with_their_line_numbers(
     lines = result.stdout.splitlines()
     assert lines[0].startswith("line 4: t2: The payee had no account")
     assert lines[0].endswith("(to_account_not_found)")
-    assert lines[1:] == ["1 completed, 1 rejected, 0 pending"]
+    assert lines[2:] == ["1 completed, 1 rejected, 0 pending"]
     again = await pay(wallet, tmp_path / "may.csv", text + "t3,firm,ann,1,USD,\n")
     assert "already decided 2 transfers" in again.stdout
     assert again.stdout.endswith("2 completed (1 replayed), 1 rejected (1 replayed), 0 pending\n")
@@ -223,9 +223,9 @@ async def test_a_parquet_file_is_paid_like_any_other(wallet: HttpWallet, tmp_pat
     line = ["transfer", "--file", str(file), "--url", wallet.url]
     result = await asyncio.to_thread(CliRunner().invoke, main, line)
     lines = result.stdout.splitlines()
-    assert (result.exit_code, len(lines)) == (1, 3)
+    assert (result.exit_code, len(lines)) == (1, 4)
     assert lines[0].startswith("row 1: t0: The payee had no account")
-    assert lines[2] == "99 completed, 2 rejected, 0 pending"
+    assert lines[3] == "99 completed, 2 rejected, 0 pending"
 
 
 async def test_a_file_that_exceeds_the_rate_limit_is_paid_in_one_run(tmp_path: Path) -> None:

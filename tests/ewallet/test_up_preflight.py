@@ -93,3 +93,27 @@ def test_up_refuses_to_start_on_the_files_of_a_newer_nats_server(data: Path) -> 
     (data / "nats").mkdir(parents=True)
     (data / "nats" / "version").write_text("99.1\n")
     check(data, "version 99.1 has written the data folder")
+
+
+def test_up_asks_for_a_restart_if_the_disk_fails_during_the_start(data: Path) -> None:
+    secret = open_data_folder(data).backup_secret
+    secret.write_text("s" * 32)
+    program = f"""
+from pathlib import Path
+from ewallet.cli.main import main
+from tests.support.failing_calls import failing
+with failing("stat", Path({str(secret)!r})):
+    main(["up"])
+"""
+    ended = subprocess.run(
+        [sys.executable, "-c", program],
+        env=environment(EWALLET_DATA_DIR=str(data), EWALLET_HTTP_PORT="0"),
+        cwd=Path(__file__).parents[2],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert ended.returncode == os.EX_TEMPFAIL, ended.stderr
+    assert "Input/output error" in ended.stderr
+    assert secret.read_text() == "s" * 32

@@ -234,7 +234,7 @@ async def test_a_paid_payroll_that_is_exported_with_another_date_is_not_reported
     mixed = await run(wallet, "transfer --file -", longer)
     assert mixed.stdout.endswith("1 completed, 1 rejected, 0 pending, 1 in conflict\n")
     assert mixed.exit_code == 65
-    assert "need new transaction ids" not in await output(wallet, "transfer --file -", longer)
+    assert "To retry 1 rejected transfer," in mixed.stdout
 
 
 async def test_a_conflict_has_an_exit_code_of_its_own(wallet: HttpWallet) -> None:

@@ -12,15 +12,11 @@ import msgspec
 from msgspec import Struct
 
 from contracts.chain import split_in
-from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, RECEIVED_BATCH, decode_events
+from contracts.messages.frames import decode_events
 from contracts.slot_map import SlotMap
 
 FOLDER: Final = Path(__file__).parent
-CODECS: Final[dict[str, Any]] = {
-    "DecidedBatch": DECIDED_BATCH,
-    "EventFrame": EVENT_FRAME,
-    "ReceivedBatch": RECEIVED_BATCH,
-}
+_STORED_KINDS: Final = ("DecidedBatch", "EventFrame", "ReceivedBatch")
 """The frames that journals store. The bytes of other recorded messages are never decoded."""
 
 
@@ -52,7 +48,7 @@ class Recording(Struct, frozen=True):
     @property
     def stored(self) -> list[Message]:
         """The frames of all journals."""
-        return self._of(*CODECS)
+        return self._of(*_STORED_KINDS)
 
     @property
     def slots(self) -> SlotMap:

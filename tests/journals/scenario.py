@@ -31,11 +31,10 @@ from contracts.messages.commands import (
     VoidHold,
 )
 from contracts.messages.events import (
-    JOURNAL_FORMAT,
+    PREVIOUS_JOURNAL_FORMAT,
     AccountOpenRejected,
     AssetDefinitionRejected,
     Event,
-    FormatRaised,
     HoldRejected,
     TransferRejected,
 )
@@ -54,7 +53,7 @@ BANK: Final = Caller("bank", may_debit_any=True)
 
 def play_scenario() -> Cores:
     """Play the scenario on a wallet with two partitions and the coordinator."""
-    world = Cores(2)
+    world = Cores(2, journal_format=PREVIOUS_JOURNAL_FORMAT)
     ids = {name: world.account(name, 0) for name in ("alice", "carol", "frank")}
     ids |= {name: world.account(name, 1) for name in ("bob", "dave", "full", "rich", "euro")}
     _open_accounts(world, ids)
@@ -68,6 +67,8 @@ def play_scenario() -> Cores:
     _change_accounts(world, ids)
     _pay_batches(world, ids)
     _pay_a_batch_across_partitions(world, ids)
+    world.finalize()
+    _pay_narrow_batches(world, ids)
     _issue_an_asset(world)
     _make_transactions(world, ids)
     _place_holds(world, ids)
@@ -88,10 +89,12 @@ def play_scenario() -> Cores:
 
 def play_splits() -> Cores:
     """Split a wallet from 1 to 2 to 4 partitions, with payments and holds before and after each."""
-    world = Cores(1)
+    world = Cores(1, journal_format=PREVIOUS_JOURNAL_FORMAT)
     ids = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
     credit = f"{ids[3]}@credit"
     world.command(*(OpenAccount(each, "USD", 100) for each in (*ids, credit)))
+    world.finalize()
+    world.transfer_batch(transfer(ids[0], ids[1], 2, "narrow"), is_narrow=True)
     for stage in range(3):
         if stage:
             world.split(2**stage)
@@ -213,6 +216,20 @@ def _pay_a_batch_across_partitions(world: Cores, ids: dict[str, str]) -> None:
     world.now_ms += 2
     world.deliver_all()
     world.transfer_batch(wages[0], wages[-2])
+
+
+def _pay_narrow_batches(world: Cores, ids: dict[str, str]) -> None:
+    """Send amounts of every width, a duplicate, and credits to the other partition."""
+    mint = world.account("mint", 0)
+    vault = world.account("vault", 0)
+    world.command(OpenAccount(mint, "USD", 2**40), OpenAccount(vault, "USD", 0))
+    for amount_minor in (2**8 - 1, 2**8, 2**16, 2**32):
+        minted = transfer(mint, vault, amount_minor, f"minted-{amount_minor}", memo="July")
+        world.transfer_batch(minted, transfer(vault, mint, 1, "fee"), is_narrow=True)
+    bonuses = [transfer(mint, ids["bob"], 1, f"bonus-{number}") for number in range(16)]
+    world.transfer_batch(*bonuses, is_narrow=True)
+    world.deliver_all()
+    world.transfer_batch(bonuses[0])
 
 
 def _transaction(
@@ -408,12 +425,11 @@ def _change_utc_offsets(world: Cores, ids: dict[str, str]) -> None:
 
 
 def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:
-    """Append a finalization, and rejections: misrouted, without coordination, and at limits."""
+    """Append rejections: misrouted, without coordination, and at limits."""
     reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
-    events: list[Event] = [FormatRaised(JOURNAL_FORMAT)]
-    events += (
+    events: list[Event] = [
         TransferRejected(ids["alice"], ids["bob"], 9, "USD", "early", reason) for reason in reasons
-    )
+    ]
     events += (
         HoldRejected(ids["alice"], "many", 1, 0, Rejection.TOO_MANY_HOLDS),
         HoldRejected(ids["alice"], "euros", 1, 0, Rejection.CURRENCY_MISMATCH),
@@ -423,8 +439,7 @@ def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:
     )
     tip, position = world.machines[0].tip, world.machines[0].position
     sources = [
-        Source("", 0, tip.at_ms, 1),
-        Source("proxy", 9_000, tip.at_ms, len(events) - 1),
+        Source("proxy", 9_000, tip.at_ms, len(events)),
         Source(position.sender_id, position.first_number, tip.at_ms, 0),
     ]
     frame = EventFrame(tip.epoch, tip.sequence + 1, tip.hash, position.sequence, sources, events)

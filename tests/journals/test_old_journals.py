@@ -5,7 +5,7 @@ number of its own; then `tests/journals/record.py` adds a recording of the new f
 """
 
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import Enum
 from pathlib import Path
 from typing import Any, get_args
@@ -18,6 +18,7 @@ from contracts.chain import UnsupportedFormatError, genesis, verify_frame
 from contracts.coordination import Coordination, Sides, Step
 from contracts.messages.commands import Terms, Transfer
 from contracts.messages.events import (
+    JOURNAL_FORMAT,
     Event,
     TransferCompleted,
     TransferDeduplicated,
@@ -26,12 +27,17 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import (
+    DECIDED_BATCH,
+    EVENT_FRAME,
+    RECEIVED_BATCH,
     JournalFrame,
+    decode_events,
+    encode_narrow,
 )
 from contracts.partitions import all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from tests.journals.record import results_of
-from tests.journals.recorded import CODECS, FOLDER, Recording, describe, format_of, read
+from tests.journals.recorded import FOLDER, Recording, describe, format_of, read
 from tests.reader.desk import Desk
 from tests.support.chained_frames import decode_event_frame
 from tests.writer.world import Cores
@@ -41,6 +47,16 @@ _NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAP
 """A choreography has events of its own, which name no protocol."""
 _RENAMED = {"reference": "memo", "references": "memos", "per": "calendar"}
 """Today's names of fields that recordings describe by an earlier one. Journals store no names."""
+_ENCODERS: dict[int, Callable[[Any], bytes]] = {
+    1: EVENT_FRAME.encode,
+    2: DECIDED_BATCH.encode,
+    3: RECEIVED_BATCH.encode,
+    17: EVENT_FRAME.of_format(JOURNAL_FORMAT).encode,
+    18: DECIDED_BATCH.of_format(JOURNAL_FORMAT).encode,
+    19: RECEIVED_BATCH.of_format(JOURNAL_FORMAT).encode,
+    21: encode_narrow,
+}
+"""By a frame's first byte."""
 _FirstEvent = TransferCompleted | TransferRejected | TransferSent | TransferStarted
 of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=RECORDINGS)
 
@@ -48,7 +64,7 @@ of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=
 @of_every_format
 def test_every_recorded_frame_still_decodes_to_the_same_content(recording: Recording) -> None:
     for message in recording.stored:
-        frame = CODECS[message.says["is"]].decode(message.data)
+        frame = decode_events(message.data)
         assert _without_new_fields(describe(frame), message.says) == message.says
 
 
@@ -101,10 +117,10 @@ def test_the_newest_recordings_match_the_current_format() -> None:
     newest = {name.partition("-")[0]: recording for name, recording in RECORDINGS.items()}
     frames = []
     for message in newest["format"].stored + newest["split"].stored:
-        codec = CODECS[message.says["is"]]
-        frames.append(codec.decode(message.data))
-        assert codec.encode(frames[-1]) == message.data
+        frames.append(decode_events(message.data))
+        assert _ENCODERS[message.data[0]](frames[-1]) == message.data
         frames.append(decode_event_frame(message.data))
+    assert {message.data[0] for message in newest["format"].stored} == set(_ENCODERS)
     kinds = get_args(Event) + get_args(Terms) + get_args(JournalFrame)
     wanted = {kind.__name__ for kind in kinds} | {
         *map(repr, (*Coordination, *Sides, *Step, *Rejection))

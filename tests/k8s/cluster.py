@@ -21,16 +21,18 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
+from infra.fail_stop import ABORTING
 from tests.s3.seaweed import BUCKETS, running_seaweed
 from tests.support.certificates import make_certificate
 from tests.support.polling import until
+from tests.support.restarts import CRASH_CODES
 
 REPOSITORY: Final = Path(__file__).parents[2]
 CHART: Final = REPOSITORY / "deploy" / "helm" / "ewallet"
@@ -99,6 +101,7 @@ class Cluster:
 
     def restore(self, source: str, *options: str) -> None:
         """Delete the namespace, and restore the wallet into a new one, at the same address."""
+        self.check_no_crash()
         self.remove()
         self.namespace = _new_namespace()
         self._create_namespace()
@@ -140,10 +143,12 @@ class Cluster:
 
     def _helm(self, *arguments: str | Path, stdin: str = "") -> None:
         options = f"--namespace={self.namespace}", "--wait", f"--timeout={HANG_S}s"
+        self.check_no_crash()
         _run("helm", *arguments, *options, stdin=stdin)
         self.await_ready()
 
     def roll_proxies(self) -> None:
+        self.check_no_crash()
         self.kubectl("rollout", "restart", "deployment/wallet-proxy")
         self.await_ready()
 
@@ -187,6 +192,26 @@ class Cluster:
         ours = "--selector=app.kubernetes.io/instance=wallet"
         return self.kubectl("logs", ours, f"--since-time={since}", *options)
 
+    def check_no_crash(self) -> None:
+        """Raise AssertionError if a container's last exit was an abort or a crash.
+
+        Call it before pods are replaced. Other exits are no bugs: a service that starts before NATS
+        exits too.
+        """
+        for pod in self._get("pods")["items"]:
+            name = pod["metadata"]["name"]
+            for container in pod["status"].get("containerStatuses", []):
+                ended = container.get("lastState", {}).get("terminated")
+                if ended is None:
+                    continue
+                which = name, f"--container={container['name']}"
+                log = ""
+                with suppress(AssertionError):  # its node is cut off, or has deleted that log
+                    log = self.kubectl("logs", *which, "--previous", "--tail=200")
+                is_crash = ended.get("reason") == "OOMKilled" or ended["exitCode"] in CRASH_CODES
+                assert not is_crash, f"{name} has crashed: {ended}\n{log}"
+                assert ABORTING not in log, f"{name} has aborted:\n{log}"
+
     def secret(self, name: str) -> dict[str, str]:
         entries = self._get(f"secret/{name}")["data"]
         return {key: base64.b64decode(value).decode() for key, value in entries.items()}
@@ -208,6 +233,7 @@ class Cluster:
 
     def drain(self, node: str) -> None:
         """Evict the pods of every release `wallet` from a node, within their disruption budgets."""
+        self.check_no_crash()
         ours = "app.kubernetes.io/name=ewallet,app.kubernetes.io/instance=wallet"
         self.kubectl("drain", node, "--delete-emptydir-data", f"--pod-selector={ours}")
 

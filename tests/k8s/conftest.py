@@ -24,6 +24,17 @@ def clients(cluster: Cluster, pytestconfig: pytest.Config) -> Clients:
 
 
 @pytest.fixture(autouse=True)
+def no_crash(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail a test during which a service has aborted or crashed, and was restarted."""
+    if "cluster" not in request.fixturenames:
+        yield
+        return
+    cluster: Cluster = request.getfixturevalue("cluster")
+    yield
+    cluster.check_no_crash()
+
+
+@pytest.fixture(autouse=True)
 def kept_logs(request: pytest.FixtureRequest) -> Iterator[None]:
     """Keep the pods' logs if a test with clients fails, or if its clients stall for long."""
     if "clients" not in request.fixturenames:

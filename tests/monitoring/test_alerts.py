@@ -48,6 +48,7 @@ MEMORY: Final = 'ewallet_memory_used_ratio{process="writer-1"}'
 OFFSET: Final = 'ewallet_clock_offset_seconds{process="writer-1"}'
 SKEW: Final = 'ewallet_problems{code="clock_skew"}'
 EXPIRY: Final = 'ewallet_certificate_expiry_timestamp_seconds{process="proxy-1"}'
+STARTED: Final = "ewallet_process_start_time_seconds"
 CONNECTED: Final = "ewallet_nats_connected{}"
 UP: Final = "up{}"
 
@@ -166,7 +167,38 @@ def _fsyncs(*, of_b: str, others: str) -> dict[str, str]:
     }
 
 
+def _lives(role: str, host: str, *first_scrapes: int, name: str = "") -> dict[str, str]:
+    """Return the start times of a process and its successors. Each misses its last scrape."""
+    ends = [*first_scrapes[1:], 26]
+    return {
+        f'{STARTED}{{process="{name or role}-{host}-{first}",role="{role}",host="{host}"}}': (
+            f"{'_ ' * first}{30 * first}x{end - first - 2} stale"
+        )
+        for first, end in zip(first_scrapes, ends, strict=True)
+    }
+
+
+def _restarting(role: str, **labels: str) -> Alert:
+    summary = f"A {role} process on h has restarted at least 5 times in 30 minutes."
+    return Alert("EwalletProcessRestarting", summary, {"role": role, "host": "h", **labels})
+
+
+FIVE_RESTARTS: Final = (0, 10, 12, 14, 16, 18)
+
 QUIET: Final = [
+    Case(
+        "six pods roll forward and back, and most of them twice",
+        {
+            series: values
+            for pod in range(6)
+            for series, values in _lives("writer", f"w{pod}", 0, *range(2 + pod, 20, 5)).items()
+        },
+    ),
+    Case(
+        "the newest proxy of a machine misses every other scrape",
+        _lives("proxy", "h", 0)
+        | {f'{STARTED}{{process="new",role="proxy",host="h"}}': "9 stale " * 12},
+    ),
     Case("overload slows one server most", _round_trips(of_b="0.3x24", others="0.05x24")),
     Case("the whole network is slow", _round_trips(of_b="0.3x24", others="0.3x24")),
     Case("one server is in a distant zone", _round_trips(of_b="0.03x24", others="0.001x24")),
@@ -224,6 +256,21 @@ QUIET: Final = [
 ]
 
 FIRING: Final = [
+    Case(
+        "a proxy keeps restarting beside a sound one",
+        _lives("proxy", "h", *FIVE_RESTARTS) | _lives("proxy", "h", 0, name="sound"),
+        _restarting("proxy"),
+    ),
+    Case(
+        "a copier, whose name stays the same, keeps restarting",
+        {},
+        _restarting("copier", job="wallet-backup"),
+        others={
+            f'{STARTED}{{job="wallet-backup",process="copier-0",role="copier",host="h"}}': (
+                "0x19 600+30x4"
+            )
+        },
+    ),
     Case(
         "the backup service's disk is full",
         {},
@@ -487,6 +534,16 @@ def test_normal_operation_raises_no_alert(case: Case, tmp_path: Path) -> None:
 @pytest.mark.parametrize("case", FIRING, ids=lambda case: case.claim)
 def test_a_fault_raises_exactly_one_alert(case: Case, tmp_path: Path) -> None:
     _check(_unit_test(case), tmp_path)
+
+
+def test_restarts_five_minutes_apart_keep_the_alert_firing_and_it_ends_after_them(
+    tmp_path: Path,
+) -> None:
+    starts = " ".join(f"{300 * life} stale _x8" for life in range(12))  # for an hour
+    reader = f'{STARTED}{{process="reader-h-7",role="reader",host="h"}}'
+    series = UNSCRAPED | {CONNECTED: "1x150", reader: starts}
+    _check(_unit_test(Case("at their end", series, _restarting("reader")), "61m"), tmp_path)
+    _check(_unit_test(Case("after them", series), "70m"), tmp_path)
 
 
 def test_an_integrity_fault_is_reported_for_an_hour(tmp_path: Path) -> None:

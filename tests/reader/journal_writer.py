@@ -32,6 +32,7 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
+    FormatRaised,
     HoldExpired,
     OutboxSettled,
     SharePosted,
@@ -195,6 +196,7 @@ class Writer:
     """Turns causes into events, and events into frames."""
 
     partition: int = 0
+    journal_format: int = JOURNAL_FORMAT
     tip: Tip = field(init=False)
     books: TransactionBooks = field(init=False)
     at_ms: int = START_MS
@@ -221,10 +223,16 @@ class Writer:
 
     def open_epoch(self) -> bytes:
         source = Source(sender_id="", first_number=0, at_ms=self.at_ms, count=1)
-        self.facts.append(
-            Fact(self.tip.sequence + 1, self.at_ms, EpochOpened("w", b"k", JOURNAL_FORMAT))
-        )
+        opened = EpochOpened("w", b"k", self.journal_format)
+        self.facts.append(Fact(self.tip.sequence + 1, self.at_ms, opened))
         return self.frame([source], 1, self.tip.epoch + 1, {})
+
+    def raise_format(self) -> bytes:
+        """Record that the upgrade was finalized."""
+        self.journal_format = JOURNAL_FORMAT
+        source = Source(sender_id="", first_number=0, at_ms=self.at_ms, count=1)
+        self.facts.append(Fact(self.tip.sequence + 1, self.at_ms, FormatRaised(JOURNAL_FORMAT)))
+        return self.frame([source], 1, self.tip.epoch, {})
 
     def write(self, sources: Sequence[tuple[str, int, Sequence[Cause]]]) -> bytes:
         """Write a frame from sources of (sender id, ms since the last one, causes)."""

@@ -32,6 +32,7 @@ from simulation.broker.broker import MemoryServer
 from tests.reader.books import START_MS
 from tests.reader.journal_writer import Writer
 from tests.reader.query_client import response_to, sent
+from tests.support.aborts import InProcessService
 
 
 class Journals:
@@ -65,7 +66,10 @@ class Running:
         *,
         snapshot_events: int = 60,
         is_alone: bool = False,
+        may_abort: bool = False,
     ) -> None:
+        """Unless the reader `may_abort`, the error of an abort fails the test."""
+        self._may_abort = may_abort
         self._is_alone = is_alone
         self.settings = JournalSettings(
             nats_url="memory",
@@ -74,6 +78,7 @@ class Running:
             snapshot_events=snapshot_events,
         )
         self.connection = journals.server.connect()
+        self._service = InProcessService(self.connection, folder)
         self.client = journals.server.connect()
         self.pushed: dict[str, list[Result]] = {}
         self.pushed_batches: list[BatchResult] = []
@@ -89,15 +94,20 @@ class Running:
             )
         asyncio.get_running_loop().set_default_executor(self._threads)
         ready = asyncio.Event()
-        self._task = asyncio.create_task(
+        self._task = self._service.start(
             serve_on(self.connection, self.settings, self._stop, ready.set, is_alone=self._is_alone)
         )
         readiness = asyncio.create_task(ready.wait())
         await asyncio.wait({self._task, readiness}, return_when=asyncio.FIRST_COMPLETED)
         if not readiness.done():
             readiness.cancel()
-            self._task.result()
+            await self.ended()
         return self
+
+    @property
+    def abort_error(self) -> Exception | None:
+        """The unexpected error that has ended the reader, if any."""
+        return self._service.abort_error
 
     def stop(self) -> None:
         """Stop cleanly. Otherwise the context ends like a crash, without a last snapshot."""
@@ -109,16 +119,25 @@ class Running:
             self._task.cancel()
         await asyncio.wait([self._task])
         if not self._task.cancelled():
-            self._task.result()
+            await self.ended()
         self._threads.shutdown()  # as at the end of the process
+        self._service.reset_files()
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor())
         await self.client.close()
         await self.connection.close()
+        self._check_abort()
+
+    def _check_abort(self) -> None:
+        if self.abort_error is not None and not self._may_abort:
+            raise self.abort_error
 
     async def ended(self) -> None:
         """Return when the reader has stopped by itself. Raise its error."""
         assert self._task is not None
-        await self._task
+        await asyncio.wait([self._task])
+        self._check_abort()
+        if self.abort_error is None:
+            self._task.result()
 
     async def query(self, query: Query, partition: int = 0, *, timeout_s: float = 60.0) -> Response:
         return await response_to(self.client, query_subject(partition), query, timeout_s)

@@ -19,7 +19,7 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from infra.broker.port import Broker
 from simulation.__main__ import run_seeds
-from simulation.cases import READ_INDEX_SKIPPED
+from simulation.cases import READ_INDEX_SKIPPED, RESTORED_TO_TIME, SPLIT_TWICE, injected
 from simulation.processes import ReaderProcess
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
@@ -36,7 +36,7 @@ STREAMS: Final = {
     journal_stream(partition): partition for partition in all_partitions(PARTITION_COUNT)
 }
 BACKUPS: Final = 24
-ONLY_READER_SEEDS: Final = (22, 28, 33, 47, 52, 62, 68, 76, 96, 107, 116, 118)
+ONLY_READER_SEEDS: Final = (25, 28, 31, 33, 47, 62, 68, 75, 76, 85, 86, 96)
 """These begin with one NATS server and one partition."""
 
 _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).journals.hex())"
@@ -84,6 +84,8 @@ def test_a_few_seeds_are_clean_and_take_different_courses(
     outcomes = run_seeds(range(6, 9), processes=1)
     assert [each.failure for each in outcomes if each.failure] == []
     assert len({each.journals for each in outcomes}) == len(outcomes), "seeds differ"
+    for case in (RESTORED_TO_TIME, SPLIT_TWICE, injected("exception", "shutdown")):
+        assert any(each.cases.get(case) for each in outcomes), f"no seed reaches: {case}"
     assert "3 of 3 seeds done, 0 failed" in capsys.readouterr().out
 
 

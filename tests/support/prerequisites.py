@@ -14,6 +14,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from bench.million import resources
+from bench.million.plan import LOADS
 from bench.peers.postgresql import find_binaries
 from bench.rig.delay import delayed
 from bench.rig.fsyncs import require_perf
@@ -116,6 +118,17 @@ def disk_space() -> Iterator[str]:
         folder.mkdir(parents=True, exist_ok=True)
         if shutil.disk_usage(folder).free < _FREE_GB_MIN * 10**9:
             yield f"{folder} has less than {_FREE_GB_MIN} GB free. Make room, or set BENCH_FOLDER."
+
+
+def room_for_the_million() -> Iterator[str]:
+    folder = read_settings().folder or REPOSITORY
+    folder.mkdir(parents=True, exist_ok=True)
+    needs = [resources.needed(plan) for plan in LOADS.values()]
+    most = resources.Resources(
+        memory_bytes=max(each.memory_bytes for each in needs),
+        disk_bytes=max(each.disk_bytes for each in needs),
+    )
+    yield from resources.shortages(most, resources.free(folder), folder)
 
 
 def disk_throttling() -> Iterator[str]:

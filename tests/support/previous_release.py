@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-PREVIOUS_COMMIT: Final = "aae5ad8269c6734529e991dd14368a109cce4aaa"
-"""Release 2.4.0."""
+PREVIOUS_COMMIT: Final = "a3493338786dfc1e86cfee0ca267173c8fe7b0bb"
+"""Release 2.5.0."""
 
 REPOSITORY: Final = Path(__file__).parents[2]
 

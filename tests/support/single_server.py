@@ -27,6 +27,7 @@ def single_server(
     syncs_always: bool = True,
     monitor_port: int = 0,
     certificate: Pair | None = None,
+    payload_bytes_max: int | None = None,
 ) -> Iterator[Server]:
     """Run a server without authentication. Enter when it has recovered, and stop it cleanly."""
     port, free_port = free_loopback_ports(2)
@@ -37,9 +38,10 @@ def single_server(
     tls = ""
     if certificate is not None:
         tls = f'tls {{ cert_file: "{certificate.certificate}", key_file: "{certificate.key}" }}\n'
+    payload = "" if payload_bytes_max is None else f"max_payload: {payload_bytes_max}\n"
     settings.write_text(
         f'listen: "127.0.0.1:{port}"\nhttp: "127.0.0.1:{monitor_port}"\n'
-        f'jetstream {{ store_dir: "{store}", sync_interval: {sync_interval} }}\n{tls}'
+        f'jetstream {{ store_dir: "{store}", sync_interval: {sync_interval} }}\n{tls}{payload}'
     )
     command = (find_nats_server(None), "-c", settings)
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:

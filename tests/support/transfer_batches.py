@@ -52,10 +52,12 @@ def batch_frame_of(
     )
 
 
-def queued(transfers: Sequence[Transfer], first_number: int = 1) -> QueuedBatch:
+def queued(
+    transfers: Sequence[Transfer], first_number: int = 1, *, is_narrow: bool = False
+) -> QueuedBatch:
     """Return a batch as the writer consumes it from the queue."""
     frame = batch_frame_of(transfers, first_number)
-    return QueuedBatch(first_number, frame, columns_of(frame))
+    return QueuedBatch(first_number, frame, columns_of(frame), is_narrow=is_narrow)
 
 
 def outcomes_of(

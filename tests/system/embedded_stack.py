@@ -26,6 +26,7 @@ from tests.support.chained_frames import decode_event_frame
 from tests.support.journal_files import Record, block_paths, records_of, stream_folders
 from tests.support.platforms import children_of, command_of
 from tests.support.polling import until
+from tests.support.restarts import unplanned_restarts
 from tests.system.commands import environment, run
 
 STOP_S_MAX = 60.0
@@ -55,11 +56,21 @@ class Stack:
         self.umask = -1
         """By default, that of this process."""
         self._settings = settings
+        self._planned: list[str] = []
         self._process: subprocess.Popen[str] | None = None
 
     def configure(self, **settings: str) -> Self:
         """Add EWALLET_* settings for the next start."""
         self._settings |= settings
+        return self
+
+    def plan_restarts(self, *patterns: str) -> Self:
+        """Let `end` accept the aborts and restarts whose log lines match a regular expression.
+
+        An abort needs two patterns: one for its traceback, and one for the line of `ewallet up`,
+        such as "writer exited with code 1". A restart after `kill` needs none.
+        """
+        self._planned += patterns
         return self
 
     def start(self, *options: str, awaits_history: bool = True) -> Self:
@@ -108,10 +119,10 @@ class Stack:
         assert number == signal.SIGKILL or code == 0, self.errors()
 
     def end(self) -> None:
-        """Stop every process unconditionally, and fail if an assertion failed in any of them.
+        """Stop every process unconditionally, and fail if a restart may have hidden a bug.
 
-        The wallet restarts such a process, so a test would otherwise see only a delay, or a timeout
-        that CI retries.
+        That is so if an assertion has failed in any process, and after any abort or restart that
+        the test has neither caused by SIGKILL nor named in `plan_restarts`.
         """
         if self._process is not None:
             if "COVERAGE_PROCESS_CONFIG" in os.environ:  # a killed process saves no coverage data
@@ -120,9 +131,13 @@ class Stack:
                     self._process.wait(STOP_S_MAX)
             self._process.kill()
             self.exit_code()
-        for log in filter(Path.is_file, [self._stderr, *self.data.glob("logs/*")]):
-            before, found, after = log.read_text(errors="replace").partition("AssertionError")
+        restarts = []
+        for log in filter(Path.is_file, [*self.data.glob("logs/*"), self._stderr]):
+            text = log.read_text(errors="replace")
+            before, found, after = text.partition("AssertionError")
             assert not found, f"{log}:\n{before[-3_000:]}{found}{after[:500]}"
+            restarts += unplanned_restarts(text, self._planned)[:3]
+        assert not restarts, "\n".join([f"Unplanned restarts in {self.data}:", *restarts])
 
     def verify(self, *options: object) -> subprocess.CompletedProcess[str]:
         """Run `ewallet verify` on the wallet, running or stopped. Retry if NATS timed out."""

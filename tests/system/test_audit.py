@@ -13,11 +13,13 @@ from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.subjects import AUDIT_INBOX
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.verifier import verify
-from ewallet.cli.operator.connection import connected
+from ewallet.cli.operator.connection import connected, environment_of
 from ewallet.cli.operator.history import HistoryOptions, opened_history
+from ewallet.nats.permissions import Role
 from ewallet_client import AsyncWalletClient
+from tests.client.relay import run_relay
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, STALL_S_MAX, Bank, open_accounts
-from tests.system.commands import ewallet
+from tests.system.commands import ewallet, run
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet"), pytest.mark.slow]
@@ -48,6 +50,21 @@ async def test_verifying_under_load_causes_no_errors_and_no_findings(
     assert not bank.errors
     balances = {row["account_id"]: row["balance"] for row in csv.DictReader(replayed.splitlines())}
     assert served.items() <= balances.items()
+
+
+async def test_an_auditor_sees_no_warning_about_a_read_that_was_repeated(wallet: Stack) -> None:
+    """On a busy machine, NATS drops a client that has stalled."""
+    await open_accounts(wallet.url)
+    url = environment_of(Role.WRITER, {"data_dir": wallet.data})["EWALLET_NATS_URL"]
+    _, _, address = url.rpartition("@")
+    async with run_relay(f"http://{address}") as relay:
+        relay.cut_in = 6_000  # after the handshake
+        relayed = url.replace(address, relay.url.removeprefix("http://"))
+        verified = await asyncio.to_thread(run, "verify", "--nats-url", relayed)
+        assert relay.cut_in == -1, "the connection was cut"
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    for words in ("lost in transit", "the NATS client reports", "is lost", "no heartbeat"):
+        assert words not in verified.stderr
 
 
 async def test_a_reader_that_serves_other_accounts_or_totals_than_the_journal_is_a_finding(

@@ -6,6 +6,7 @@ import shutil
 import signal
 import stat
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 import psutil
 import pytest
@@ -19,6 +20,8 @@ from tests.monitoring.prometheus import get
 from tests.support.backup_settings import backup_in
 from tests.support.platforms import children_of, is_alive
 from tests.support.polling import until
+from tests.support.restarts import PLANNED_WITHOUT_BACKUP_FOLDER
+from tests.support.scraped import Scraped
 from tests.system.commands import COMMAND_S_MAX, ewallet, run
 from tests.system.embedded_stack import Stack
 
@@ -30,6 +33,7 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
 ) -> None:
     folder = DataFolder(stack.data)
     location = tmp_path / "unmounted"
+    stack.plan_restarts(PLANNED_WITHOUT_BACKUP_FOLDER)
     (port,) = free_loopback_ports(1)
     stack.configure(EWALLET_BACKUP=str(location), EWALLET_BACKUP_METRICS_PORT=str(port)).start()
     assert stat.S_IMODE(folder.backup_secret.stat().st_mode) == 0o600
@@ -61,11 +65,23 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
 def test_each_group_gets_a_copier_and_the_last_cut_needs_none(stack: Stack, tmp_path: Path) -> None:
     settings = backup_in(tmp_path)
     location = Folder(Path(settings["EWALLET_BACKUP"]))
-    stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_GROUPS="2").start()
+    (port,) = free_loopback_ports(1)
+    stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_GROUPS="2")
+    stack.configure(EWALLET_BACKUP_METRICS_PORT=str(port)).start()
     folder = DataFolder(stack.data)
     until(folder.log("copier-0").read_text, lambda text: "0-reader: snapshot at" in text)
     until(folder.log("copier-1").read_text, lambda text: "1-reader: snapshot at" in text)
     assert "snapshot at" not in folder.log("backup").read_text()
+
+    def start_times() -> dict[str, float]:
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/metrics") as response:
+            return Scraped(response.read()).by("process", "process_start_time_seconds")
+
+    first = until(start_times, lambda found: len(found) == 3)
+    stack.kill("--copier=0")
+    second = until(start_times, lambda found: found["copier-0"] > first["copier-0"])
+    assert second["backup-service"] == first["backup-service"]
+    assert second["copier-1"] == first["copier-1"]
 
     logged = len(folder.log("backup").read_text())
     stack.kill("--copier=1", signal.SIGSTOP)

@@ -213,8 +213,13 @@ def await_backup(stack: Stack, key: str) -> None:
     until(lambda: format_timestamp(stored(location, None).complete_ms), lambda at: at >= now)
 
 
-async def test_the_guide_moves_in_and_its_proof_finds_a_difference(tmp_path: Path) -> None:
-    examples = examples_of("moving-in")
+@pytest.mark.parametrize("other_way", ["history.csv", "balances.csv"])
+async def test_the_guide_moves_in_either_way_and_its_proof_finds_a_difference(
+    other_way: str, tmp_path: Path
+) -> None:
+    blocks = blocks_of(PAGES["moving-in"])
+    chosen = [block for block in blocks if not any(other_way in each.code for each in block)]
+    examples = [example for block in chosen for example in block]
     proof = examples[-1]
     async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
         terminal = Terminal(tmp_path, wallet.url)

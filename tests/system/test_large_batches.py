@@ -4,17 +4,21 @@ import asyncio
 import random
 from decimal import Decimal
 from io import BytesIO
+from pathlib import Path
 
 import aiohttp
 import pyarrow as pa
 import pytest
 
-from contracts.limits import ARROW_TRANSFERS_DEFAULT
+from contracts.limits import ARROW_TRANSFERS_DEFAULT, FRAME_BYTES_MAX
+from contracts.subjects import journal_stream
 from ewallet_client import AsyncWalletClient
 from ewallet_client.types import AccountState
 from proxy.http.whole_response import ARROW
+from tests.support.journal_files import stream_folders
 from tests.system.bank import PATIENT, STALL_S_MAX
-from tests.system.embedded_stack import Stack
+from tests.system.commands import ewallet
+from tests.system.embedded_stack import Stack, read_stream
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -133,3 +137,57 @@ async def test_a_request_that_is_too_large_is_paid_in_parts_in_serial_order(stac
         table = payments("all", ACCOUNTS)
         await pay_and_compare_with_serial_order(client, table, balances)
     assert await has_rejected_a_size(stack)
+
+
+@pytest.mark.nightly
+async def test_large_frames_survive_a_killed_writer_a_restore_and_a_split(
+    stack: Stack, tmp_path: Path
+) -> None:
+    """Ids of 33 characters make each frame almost as long as a NATS message may be."""
+    count = ARROW_TRANSFERS_DEFAULT
+    table = pa.table(
+        {
+            "transaction_id": [f"t{row:032}" for row in range(count)],
+            "from_account_id": ["payroll"] * count,
+            "to_account_id": [ACCOUNTS[row % len(ACCOUNTS)] for row in range(count)],
+            "amount_minor": [300] * count,
+            "currency": ["USD"] * count,
+        }
+    )
+
+    async def pay(client: AsyncWalletClient) -> None:
+        outcomes = [each async for each in client.transfer_batch(table, batch_size=count)]
+        assert {each["status"] for each in outcomes} == {"completed"}
+        assert (await client.account("payroll"))["balance"] == "-300000.00"
+
+    async with AsyncWalletClient(stack.start().url, timeout_s=5 * STALL_S_MAX) as client:
+        await open_accounts(client)
+        await client.open_account("payroll", "USD", "1000000.00")
+        cursor = (await client.events(limit=1))["cursor"]
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(pay(client))
+            while (await client.account("payroll"))["balance"] == "0.00":  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            stack.kill_all("writer")
+        await pay(client)  # a retry, whose duplicates overfill the frames
+
+        completed_count = 0
+        while completed_count == 0:
+            page = await client.events(cursor, limit=500)
+            cursor = page["cursor"]
+            completed_count = sum(each["type"] == "transfer_completed" for each in page["events"])
+    stack.stop()
+    (journal,) = stream_folders(stack.data / "nats", journal_stream(0))
+    assert max(len(record.payload) for record in read_stream(journal)) > 0.9 * FRAME_BYTES_MAX
+
+    restored = Stack(tmp_path / "restored")
+    try:
+        secret = {"EWALLET_BACKUP_SECRET_FILE": str(stack.data / "backup-secret")}
+        ewallet("restore", stack.data / "backup", "--data-dir", restored.data, **secret)
+        ewallet("split", "--partitions", 2, "--data-dir", restored.data)
+        async with AsyncWalletClient(restored.start().url, timeout_s=5 * STALL_S_MAX) as client:
+            await pay(client)
+        verified = restored.verify()
+        assert verified.returncode == 0, verified.stdout
+    finally:
+        restored.end()

@@ -20,6 +20,7 @@ from ewallet_client import AsyncWalletClient, WalletClient
 from tests.monitoring.prometheus import get
 from tests.support.backup_settings import backup_in
 from tests.support.polling import until
+from tests.support.restarts import PLANNED_WITHOUT_BACKUP_FOLDER
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
 from tests.system.embedded_stack import Stack
 from tests.system.faults.journal_checks import REFERENCE
@@ -115,7 +116,8 @@ def test_an_earlier_snapshot_of_the_disk_does_not_let_ann_spend_her_money_again(
 def test_a_check_that_the_start_had_to_skip_stops_an_old_disk_and_no_healthy_one(
     production: Stack, copy: Stack, location: Path
 ) -> None:
-    production.stop()
+    production.plan_restarts(PLANNED_WITHOUT_BACKUP_FOLDER).stop()
+    copy.plan_restarts(PLANNED_WITHOUT_BACKUP_FOLDER)
     clone_disk(production, copy)
     with unmounted(location):
         spend(production.start())
@@ -127,6 +129,29 @@ def test_a_check_that_the_start_had_to_skip_stops_an_old_disk_and_no_healthy_one
         spend(copy.start())
     assert copy.exit_code() == os.EX_CONFIG
     assert LEFT_BEHIND in copy.errors()
+
+
+@pytest.mark.nightly
+def test_an_empty_mount_point_gets_no_backup_and_does_not_clear_an_old_disk(
+    production: Stack, copy: Stack, location: Path
+) -> None:
+    production.stop()
+    clone_disk(production, copy)
+    spend(production.start())
+    production.stop()
+    assert LEFT_BEHIND in copy.refuses_to_start()
+
+    production.plan_restarts("backup exited with code 78 .* No disk")
+    for wallet in production, copy:  # as a start does while a disk is mounted there
+        DataFolder(wallet.data).backup_mount_point.write_text(str(location.resolve()))
+    with unmounted(location):
+        location.mkdir()
+        assert LEFT_BEHIND in copy.refuses_to_start()
+        assert "NOT BACKED UP The backup can't be stored: No disk" in production.start().output
+        until(DataFolder(production.data).log("backup").read_text, lambda log: "No disk" in log)
+        assert balance(production) == "0.00"
+        production.stop()
+        assert not list(location.iterdir())
 
 
 @pytest.mark.nightly

@@ -2,12 +2,15 @@
 
 import asyncio
 import os
+import socket
 import sys
+import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 import aiohttp
+import psutil
 import pytest
 
 from contracts.messages.frames import HASH_BYTES
@@ -105,6 +108,9 @@ async def test_a_healthy_wallet_reports_its_partitions_disks_and_nats(wallet: St
         )
     processes = found.by("process", "build_info").keys()
     assert found.by("process", "memory_used_ratio").keys() == processes
+    starts = found.by("process", "process_start_time_seconds", host=socket.gethostname())
+    assert starts.keys() == processes
+    assert all(psutil.Process().create_time() < each <= time.time() for each in starts.values())
 
 
 async def test_proxies_count_a_reader_or_writer_that_exits_because_of_damage(

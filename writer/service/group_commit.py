@@ -8,6 +8,8 @@ another, and readers receive several frames at once.
 import asyncio
 from typing import Final
 
+from infra.fail_stop import fail_stop
+
 GROUP_COMMIT_WAIT_S_MAX: Final = 0.02
 """Longest time that an in-flight frame may hold up other partitions."""
 
@@ -38,11 +40,13 @@ class GroupCommit:
         # Deferred, so that partitions woken in this event loop iteration join the same round.
         acknowledged.get_loop().call_soon(self._close)
 
+    @fail_stop
     def _acknowledged(self, acknowledged: asyncio.Future[int]) -> None:
         self._in_flight.discard(acknowledged)
         if not self._in_flight:
             self._open()
 
+    @fail_stop
     def _open(self) -> None:
         """Open the next round. After a timeout, it no longer waits for the frames in flight."""
         self._in_flight.clear()
@@ -51,6 +55,7 @@ class GroupCommit:
             self._timer.cancel()
             self._timer = None
 
+    @fail_stop
     def _close(self) -> None:
         if self._in_flight:
             self._is_open.clear()

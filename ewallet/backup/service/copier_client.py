@@ -9,9 +9,10 @@ from typing import Final
 from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
 
+from contracts.messages.status import ProcessStart
 from contracts.partitions import divide_into_groups, format_ranges, with_coordinator
 from contracts.subjects import copier_process_subject, copier_subject
-from ewallet.backup.service.copier import Ends
+from ewallet.backup.service.copier import COPY_ERRORS, Ends
 from ewallet.backup.service.copier_messages import (
     LONG_POLL_S,
     OWN_COPY,
@@ -30,7 +31,8 @@ from infra.backup.archive import in_archive_thread
 from infra.backup.locations import Location
 from infra.backup.timeline import seal, tail_name
 from infra.broker.port import Broker, BrokerError
-from infra.runtime.process import FatalError
+from infra.fail_stop import abort_unless, spawn
+from infra.runtime.process import EXPECTED_ERRORS, FatalError
 from infra.runtime.random_ids import IdSource, random_id
 
 _log = logging.getLogger(__name__)
@@ -54,6 +56,8 @@ class RemoteCopier:
         self.partitions = with_coordinator(served)
         self.delay = ""
         """How it has delayed the present cut, as sentences for an operator."""
+        self.start: ProcessStart | None = None
+        """Where and when the process that responded last had started."""
         self._broker = broker
         self._title = f"Copier {number} (partitions {format_ranges(served)})"
         self._shared_subject = copier_subject(copy_id, number)
@@ -81,6 +85,7 @@ class RemoteCopier:
                 self.fail("doesn't respond. Start it, or read its log")
                 return None
             self._responder = copier_process_subject(response.process)
+            self.start = response.start
             if response.error:
                 self.fail(f"has failed: {response.error}")
                 return None
@@ -141,6 +146,11 @@ class GroupCopiers:
         self._loss_count = 0
         self._reported_loss_count = 0
 
+    @property
+    def starts(self) -> dict[int, ProcessStart]:
+        """By number, the start of each copier that has responded."""
+        return {number: each.start for number, each in enumerate(self._copiers) if each.start}
+
     @asynccontextmanager
     async def session(
         self, timeline: str, partition_count: int, number: int, on_wait: Callable[[], None]
@@ -169,6 +179,9 @@ class GroupCopiers:
             await self._attempt([Open(number, each.partitions) for each in self._copiers])
             await self._discard(name)
             yield
+        except Exception as error:  # before the wait for copiers that may not respond
+            abort_unless((*COPY_ERRORS, *EXPECTED_ERRORS), error)
+            raise
         finally:
             await asyncio.gather(*(each.close(self._session) for each in self._copiers))
 
@@ -237,7 +250,7 @@ class GroupCopiers:
     async def _attempt(self, steps: Sequence[Step]) -> list[CopierResponse]:
         """Like `_take`, but only note failures, and return the other copiers' responses."""
         taking = {
-            copier: asyncio.create_task(copier.take(self._session, step))
+            copier: spawn(copier.take(self._session, step))
             for copier, step in zip(self._copiers, steps, strict=True)
             if copier not in self._failed
         }

@@ -21,6 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from contracts.messages.status import ProcessStart
 from ewallet.backup.service.copier import Ends
 from ewallet.history.running import Growth, Round
 from ewallet.history.stored_cuts import Cut, StoredTail
@@ -94,3 +95,5 @@ class CopierResponse(Struct, frozen=True):
     snapshot_failures: int = 0
     """With `ends`, the failed attempts since the last such response."""
     tail: StoredTail | None = None
+    start: ProcessStart | None = None
+    """In every response, except from a copier of 2.5."""

@@ -12,8 +12,10 @@ from typing import Final
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from contracts.chain import UnsupportedFormatError
+from contracts.messages.status import ProcessStart
 from contracts.subjects import copier_process_subject, copier_subject
-from ewallet.backup.service.copier import STORAGE_ERRORS, JournalCopier, PartEnds, journal_copier
+from ewallet.backup.service.copier import COPY_ERRORS, JournalCopier, PartEnds, journal_copier
 from ewallet.backup.service.copier_messages import (
     LONG_POLL_S,
     OWN_COPY,
@@ -31,6 +33,7 @@ from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.locations import Location
 from infra.backup.timeline import BrokenSealError, tail_name, unseal
 from infra.broker.port import Broker
+from infra.fail_stop import spawn
 from infra.recovery.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.random_ids import IdSource, random_id
@@ -72,9 +75,10 @@ class CopierServer:
         archive: Archive | None = None,
         data_dir: Path | None = None,
         missing_parts: Callable[[], int | None] = lambda: None,
+        start: ProcessStart | None = None,
         new_id: IdSource = random_id,
     ) -> None:
-        """`missing_parts` returns that field of a response. For the rest, see `CutWriter`."""
+        """`missing_parts` and `start` are for its responses. For the rest, see `CutWriter`."""
         self.cut: Cut | None = None
         """The newest stored cut, without messages. None while no service uses this process."""
         self.partitions: Collection[int] = ()
@@ -91,6 +95,7 @@ class CopierServer:
         self._archive = archive
         self._data_dir = data_dir
         self._missing_parts = missing_parts
+        self._start = start
         self._new_id = new_id
         self._id = new_id()
         self._clock = asyncio.get_running_loop().time
@@ -109,7 +114,11 @@ class CopierServer:
                 await self._close_unused(_EXPIRY_S)
 
     async def _respond(self, data: bytes) -> bytes:
-        return msgpack.encode(await self._response_to(msgpack.decode(data, type=CopierRequest)))
+        request = msgpack.decode(data, type=CopierRequest)
+        # A malformed request costs only itself. Handling a valid one changes the sessions, so an
+        # unexpected error there must abort the process, which `spawn` ensures.
+        response = await spawn(self._response_to(request))
+        return msgpack.encode(replace(response, start=self._start))
 
     async def _response_to(self, request: CopierRequest) -> CopierResponse:
         if isinstance(request.step, Close):
@@ -127,7 +136,8 @@ class CopierServer:
         if session.step is None or request.sequence > session.sequence:
             session.sequence = request.sequence
             self._note_progress(session)
-            session.step = asyncio.create_task(self._take(session, request))
+            reported = (*COPY_ERRORS, UnsupportedFormatError)
+            session.step = spawn(self._take(session, request), expected=reported)
         step = session.step
         await asyncio.wait([step], timeout=LONG_POLL_S)
         if not step.done():
@@ -154,8 +164,7 @@ class CopierServer:
         reason = str(error) or repr(error)
         if reason != self._logged:
             self._logged = reason
-            is_bug = not isinstance(error, (FatalError, *STORAGE_ERRORS))
-            _log.warning("This copier has failed: %s", reason, exc_info=error if is_bug else None)
+            _log.warning("This copier has failed: %s", reason)
         return CopierResponse(self._id, error=reason)
 
     async def _take(self, session: _Session, request: CopierRequest) -> CopierResponse:

@@ -13,6 +13,7 @@ from prometheus_client import (
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from contracts.messages.status import ProcessStart
 from ewallet.history.stored_cuts import STALE_CUT_S
 from infra.runtime.memory import memory_percent
 from infra.runtime.wall_clock import unix_ms
@@ -23,6 +24,8 @@ LAG_SUMMARY: Final = (
 )
 FAILURES_METRIC: Final = "ewallet_backup_failures_total"
 FAILURES_SUMMARY: Final = "Failed attempts, by `operation`. The service's log has the reason."
+START_METRIC: Final = "ewallet_process_start_time_seconds"
+START_SUMMARY: Final = "When the service and each of its copiers started, in Unix time."
 
 _PROCESS: Final = "backup-service"
 
@@ -47,6 +50,20 @@ class _DataDisk(Collector):
             yield family
 
 
+class _StartTimes(Collector):
+    """Reports when processes started, with the labels that proxies use for the other services."""
+
+    def __init__(self) -> None:
+        self.starts: dict[tuple[str, str], ProcessStart] = {}
+        """By process and role."""
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        family = GaugeMetricFamily(START_METRIC, START_SUMMARY, labels=["process", "role", "host"])
+        for (process, role), start in self.starts.copy().items():  # a scrape may use a thread
+            family.add_metric([process, role, start.host], start.at_ms / 1_000)
+        yield family
+
+
 class BackupMetrics:
     """What a backup service or a copier measures."""
 
@@ -63,6 +80,8 @@ class BackupMetrics:
         if covered_ms:
             Gauge(LAG_METRIC, LAG_SUMMARY, registry=self.registry).set_function(self.lag_s)
         self.registry.register(_DataDisk(data_dir))
+        self._start_times = _StartTimes()
+        self.registry.register(self._start_times)
         memory = Gauge(
             "ewallet_memory_used_ratio",
             "Used share of the memory of its container, or else of its machine.",
@@ -70,6 +89,14 @@ class BackupMetrics:
             registry=self.registry,
         )
         memory.labels(_PROCESS).set_function(lambda: memory_percent() / 100)
+
+    def note_start(self, start: ProcessStart) -> None:
+        """Report the start of the backup service."""
+        self._start_times.starts[_PROCESS, "backup"] = start
+
+    def note_copier_start(self, number: int, start: ProcessStart) -> None:
+        """Report the start of one of its copiers, which under `ewallet up` serve no metrics."""
+        self._start_times.starts[f"copier-{number}", "copier"] = start
 
     @property
     def is_healthy(self) -> bool:

@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from subprocess import PIPE, Popen
 from typing import Final
 
-from ewallet.backup.service.copier import STORAGE_ERRORS
+from ewallet.backup.service.copier import COPY_ERRORS
 from ewallet.history.snapshots import SnapshotBuilder, SnapshotJob
 from ewallet.host.child import exit_reason
 from ewallet.host.parent_death import die_with, killed_if_orphaned
@@ -132,7 +132,7 @@ async def _serve_jobs(_stop: asyncio.Event) -> None:
                 await asyncio.wait([publishing], timeout=_HEARTBEAT_S)
             try:
                 _respond(publishing.result())
-            except (FatalError, *STORAGE_ERRORS) as error:
+            except COPY_ERRORS as error:
                 _respond(FatalError(str(error)))  # not every exception can be unpickled
 
 

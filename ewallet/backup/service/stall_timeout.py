@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import TypeVar
 
+from infra.fail_stop import spawn
 from infra.runtime.process import FatalError
 
 _T = TypeVar("_T")
@@ -28,7 +29,7 @@ class StallTimeout:
         """
         self.note_progress()
         timeout = asyncio.timeout(None)
-        watching = asyncio.create_task(self._expire_on_stall(timeout))
+        watching = spawn(self._expire_on_stall(timeout))
         try:
             async with timeout:
                 return await work

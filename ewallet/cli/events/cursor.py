@@ -12,6 +12,7 @@ import click
 from ewallet_client import RejectedError
 from ewallet_client.types import EventPage
 from infra.storage.checked_file import new_file
+from infra.storage.paths import exists, is_transient
 
 FROM_START: Final = click.option(
     "--from-start",
@@ -72,6 +73,12 @@ def note_on_beginning(page: EventPage) -> str:
     return f"The feed begins after {page['history_begins_at']}. The wallet has lost older events."
 
 
+def unusable_file_error(error: OSError) -> click.ClickException:
+    """Return the error to exit with. It asks for a restart only if that may help."""
+    kind = click.ClickException if is_transient(error) else UnrecoverableExit
+    return kind(f"--cursor-file can't be used: {error}")
+
+
 @contextmanager
 def open_cursor(path: Path | None, *, from_start: bool) -> Iterator[StoredCursor]:
     """Yield the cursor in a file, which no other process may use meanwhile."""
@@ -81,11 +88,11 @@ def open_cursor(path: Path | None, *, from_start: bool) -> Iterator[StoredCursor
             if path is not None:
                 lock = files.enter_context(path.with_name(f"{path.name}.lock").open("w"))
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                cursor = path.read_text(errors="replace").strip() if path.exists() else cursor
+                cursor = path.read_text(errors="replace").strip() if exists(path) else cursor
         except BlockingIOError as error:
             raise click.ClickException(
                 f"Another process is using {path}. Stop it, or name another --cursor-file."
             ) from error
         except OSError as error:
-            raise UnrecoverableExit(f"--cursor-file can't be used: {error}") from error
+            raise unusable_file_error(error) from error
         yield StoredCursor(path, cursor)

@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from ewallet.cli.events.cursor import StoredCursor, UnrecoverableExit
+from ewallet.cli.events.cursor import StoredCursor, unusable_file_error
 from ewallet_client.types import EventPage
 from infra.storage.checked_file import new_file
 
@@ -22,7 +22,7 @@ class DeliveryProgress:
     """A stored cursor, and the events after it that have been delivered."""
 
     def __init__(self, stored: StoredCursor, cursor_file: Path) -> None:
-        """Raise UnrecoverableExit."""
+        """Raise click.ClickException if the file can't be read."""
         self.stored = stored
         self._path = cursor_file.with_name(f"{cursor_file.name}.delivered")
         try:
@@ -30,7 +30,7 @@ class DeliveryProgress:
         except FileNotFoundError:
             lines = []
         except OSError as error:
-            raise UnrecoverableExit(f"--cursor-file can't be used: {error}") from error
+            raise unusable_file_error(error) from error
         is_current = lines[:1] == [stored.cursor or _START]
         self.delivered_ids = set(lines[1:] if is_current else ())
 

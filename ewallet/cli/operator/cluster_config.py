@@ -24,6 +24,7 @@ from ewallet.host.data_folder import PRIVATE_FOLDER, new_private_file
 from ewallet.nats.configuration import render_cluster
 from ewallet.nats.permissions import Role, permissions_of_roles
 from infra.storage.checked_file import make_folder
+from infra.storage.paths import exists
 
 _PASSWORD_BYTES = 24
 
@@ -119,14 +120,14 @@ def _write_backup_secret(directory: Path) -> None:
 def _password(path: Path) -> str:
     """Return the password in a file, which is created if needed."""
     make_folder(path.parent, PRIVATE_FOLDER)
-    if not path.exists():
+    if not exists(path):
         _write(path, secrets.token_hex(_PASSWORD_BYTES))
     return path.read_text(encoding="utf-8").removesuffix("\n")  # as the services read it
 
 
 def _write(path: Path, text: str) -> None:
     """Write a private file. As root, keep its owner, or give a new one to its folder's owner."""
-    before = (path if path.exists() else path.parent).stat()
+    before = (path if exists(path) else path.parent).stat()
     with new_private_file(path) as file:
         if os.geteuid() == 0 and before.st_uid != 0:
             os.fchown(file.fileno(), before.st_uid, before.st_gid)

@@ -25,11 +25,13 @@ from infra.broker.port import (
     BrokerError,
     FatalBrokerError,
     NoResponseError,
+    is_self_healing,
 )
 from infra.runtime.connection import connect as connect_to
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import CorruptFileError
+from infra.storage.paths import is_transient
 
 _DATA_DIR: Final = Path(".ewallet")
 _OUTAGE_S_MAX: Final = 30.0
@@ -82,6 +84,8 @@ def environment_of(role: Role, options: Mapping[str, object]) -> dict[str, str]:
             f"{folder.nats_configuration} can't be read. Run this command as the owner of {root}."
         ) from error
     except (OSError, ValueError, KeyError) as error:
+        if is_transient(error):
+            raise click.ClickException(f"{root} can't be read: {error}") from error
         raise click.UsageError(
             f"No NATS servers are named, and no embedded wallet runs on {root}: set"
             " EWALLET_NATS_URL, or start a wallet with `ewallet up`"
@@ -140,7 +144,9 @@ def run_command(work: Coroutine[Any, Any, _T], remedy: str = "") -> _T:
 
     `remedy` follows the message of an error of NATS or a disk.
     """
-    logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(message)s")
+    handler = logging.StreamHandler(sys.stderr)
+    handler.addFilter(lambda record: not is_self_healing(record))
+    logging.basicConfig(handlers=[handler], level=logging.WARNING, format="%(message)s")
     try:
         return uvloop.run(work)
     except (FatalError, FatalBrokerError, UnsupportedFormatError) as error:

@@ -8,6 +8,9 @@ from ewallet_client._columns import metadata_column, normalised, problem_of_igno
 BATCH_ROWS: Final = 20_000
 """Transfers that are in memory at a time, unless `--batch-size` needs more."""
 
+FIRST_REJECTED_ID: Final = "first_rejected_id"
+"""In a file of rejected lines, the column with each line's id in the original file."""
+
 _FIELDS: Final = {
     "transactionid": "transaction_id",
     "from": "from_account_id",
@@ -18,6 +21,7 @@ _FIELDS: Final = {
     "amountminor": "amount_minor",
     "currency": "currency",
     "reference": "reference",
+    "firstrejectedid": FIRST_REJECTED_ID,
 }
 """The API field for each normalised column name."""
 

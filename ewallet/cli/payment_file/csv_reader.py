@@ -6,6 +6,7 @@ Anything that could shift a value into another column is an error.
 
 import codecs
 import csv
+import os
 import re
 from collections.abc import Callable, Iterator
 from io import TextIOWrapper
@@ -14,6 +15,7 @@ from typing import IO, Final
 
 from contracts.money import CurrencyLookup
 from ewallet.cli.payment_file.columns import (
+    FIRST_REJECTED_ID,
     REQUIRED,
     InvalidFileError,
     RawBatch,
@@ -64,6 +66,9 @@ class CsvReader:
     ) -> None:
         """Read the header of a seekable file. A byte order mark overrides `encoding`."""
         self._encoding = detect_encoding(file, encoding)
+        self._file = file
+        self._size = file.seek(0, os.SEEK_END)
+        file.seek(0)
         self._warn = warn
         self._lookup = lookup
         self._line_number = 0
@@ -76,9 +81,15 @@ class CsvReader:
         required = {
             field: at
             for field, at in self.header.indexes.items()
-            if field != "reference" and not field.startswith(METADATA_PREFIX)
+            if field not in {"reference", FIRST_REJECTED_ID}
+            and not field.startswith(METADATA_PREFIX)
         }
         self._last_required = max(required, key=required.__getitem__)
+
+    @property
+    def fraction_read(self) -> float:
+        """How much of the file has been read, from 0 to 1."""
+        return 1.0 if self._file.closed else self._file.tell() / self._size
 
     def batches(self, batch_rows: int) -> Iterator[RawBatch]:
         """Yield the transfers in order."""

@@ -32,6 +32,8 @@ class ParquetReader:
             self._file = parquet.ParquetFile(file)
             self._names = self._file.schema_arrow.names
         self.header = parse_header(self._names)
+        self.fraction_read = 0.0
+        """How much of the file has been read, from 0 to 1."""
         at = self.header.indexes.get("amount")
         if at is not None and pa.types.is_integer(self._file.schema_arrow.types[at]):
             # Mistaking cents for dollars would pay a hundred times too much.
@@ -46,6 +48,7 @@ class ParquetReader:
         first = 1
         with _as_invalid_file():
             for batch in self._file.iter_batches(batch_rows, columns=list(names.values())):
+                self.fraction_read += len(batch) / max(1, self._file.metadata.num_rows)
                 yield RawBatch(
                     list(range(first, first + len(batch))),
                     {field: _texts(name, batch[name]) for field, name in names.items()},

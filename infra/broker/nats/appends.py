@@ -13,6 +13,7 @@ import msgspec
 from infra.broker.nats.streams import WRONG_LAST_SEQUENCE
 from infra.broker.nats.wire import Client, Message
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, BrokerError
+from infra.fail_stop import fail_stop
 
 EXPECTED_LAST_SEQUENCE: Final = "Nats-Expected-Last-Sequence"
 NOTE: Final = "Note"
@@ -90,6 +91,7 @@ class Appends:
         for number in list(self._in_flight):
             self._time_out(number, why)
 
+    @fail_stop
     def _time_out(self, number: int, why: str) -> None:
         self._settle(number, AppendTimeoutError(why))
 

@@ -24,7 +24,13 @@ from infra.broker.nats.appends import NOTE
 from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.nats.streams import from_sequence, from_time
 from infra.broker.nats.wire import Client, Message
-from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, StoredMessage
+from infra.broker.port import (
+    SELF_HEALING,
+    BrokerError,
+    FatalBrokerError,
+    NotedMessage,
+    StoredMessage,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -259,6 +265,7 @@ class OrderedBuffer:
                 "%s: messages before %s were lost in transit, reading them again",
                 self._stream,
                 noticed_at,
+                extra=SELF_HEALING,
             )
         self.needs_consumer.set()
 

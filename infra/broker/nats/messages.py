@@ -19,6 +19,7 @@ from infra.broker.nats.appends import stored_revision
 from infra.broker.nats.streams import is_missing, stored_message
 from infra.broker.nats.wire import Client, Message, new_token
 from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage, SubjectSubscription
+from infra.fail_stop import fail_stop
 
 _log = logging.getLogger(__name__)
 
@@ -55,8 +56,6 @@ class NatsMessages:
         self._responding: set[asyncio.Task[None]] = set()
         """The running handlers of `serve`. The event loop refers to tasks only weakly."""
         self._closed = asyncio.Event()
-        self._bug: Exception | None = None
-        """The exception of a `subscribe` handler, which `closed` re-raises."""
         self._loop = asyncio.get_running_loop()
         self._inbox = ""
         self._requests: dict[str, asyncio.Future[Message | None]] = {}
@@ -69,6 +68,7 @@ class NatsMessages:
             f"{self._inbox}.*", lambda response: self._resolve(response.subject, response)
         )
 
+    @fail_stop
     def _resolve(self, reply: str, response: Message | None) -> None:
         future = self._requests.get(reply)
         if future is not None and not future.done():
@@ -105,11 +105,7 @@ class NatsMessages:
         """See the port."""
 
         def received(message: Message) -> None:
-            try:
-                handler(message.data)
-            except Exception as bug:  # noqa: BLE001  # otherwise it would only be logged
-                self._bug = bug
-                self._closed.set()
+            handler(message.data)
 
         return NatsSubscription(await self._client.listen(subject, received, queue=queue))
 
@@ -211,8 +207,6 @@ class NatsMessages:
     async def closed(self) -> None:
         """See the port."""
         await self._closed.wait()
-        if self._bug is not None:
-            raise self._bug
 
     async def api(
         self, verb: str, body: dict[str, Any] | None = None, *, timeout_s: float | None = None

@@ -6,7 +6,7 @@ import { entriesOf, facts, holdLink, metadataFacts, summary, transferLink } from
 import { isLegacyRefund, mayRefund, refundable, refundsOf } from "../parts/refunds.js";
 import { outcome, paymentKey } from "../parts/tables.js";
 import { advice, PROTOCOLS, reason } from "../parts/labels.js";
-import { responseTo, forget, isReplayed, send, unseen } from "../submission.js";
+import { responseTo, forget, isFromConsole, isReplayed, send, unseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { branches, stageBars, stepBars } from "./timeline.js";
 
@@ -144,6 +144,7 @@ export class ReceiptView {
       ${facts(rows)}
       ${status === "rejected" ? html`<p class="feedback">${isConflict(transfer) ? nothing : "No money moved."}
         ${advice(transfer.code, { ...transfer, ...transfers[transfer.leg ?? 0] })}</p>` : nothing}
+      ${retryWarning(transfer)}
       ${metadataFacts(transfer)}
       <p class="actions">
         ${this.#session.may("transfer") ? html`<a class="button" href="#/new">New transfer</a>` : nothing}
@@ -206,9 +207,16 @@ function refundedRows(record) {
 
 const action = (text, address) => html`<a class="button quiet" href=${address}>${text}</a>`;
 
+/** A payment file or an application retries under ids of its own, and can't recognise a payment from the console. */
+function retryWarning(record) {
+  if (record.status !== "rejected" || isConflict(record) || isFromConsole(record)) return nothing;
+  return html`<p class="note">Retry this payment only from the program or file that sent it. That may already have
+    paid it under another id, so a new transfer here could pay twice.</p>`;
+}
+
 function nextAction(record, session) {
   if (refundable(record).length > 0) return mayRefund(session) ? action("Refund", `#/refund/${paymentKey(record)}`) : nothing;
-  if (record.status !== "rejected" || isConflict(record)) return nothing;
+  if (record.status !== "rejected" || isConflict(record) || !isFromConsole(record)) return nothing;
   if (record.refund_of) return mayRefund(session) ? action("Try again", `#/refund/${paymentKey(record.refund_of)}`) : nothing;
   // The address of the transfer form describes only a plain transfer.
   const { from_account_id: payer, to_account_id: payee, amount, currency } = record;

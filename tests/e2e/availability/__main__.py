@@ -253,7 +253,7 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
             arguments.report.write_text("".join(table(trials)))
         print("".join(table(trials)), flush=True)
         await check_order(session, books)
-    hosts.check_no_quarantine()
+    hosts.check_no_hidden_failure()
     if "saturate" not in trials:  # it would take longer than the batches did
         hosts.verify()
     for fault, done in trials.items():

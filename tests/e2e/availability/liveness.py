@@ -188,6 +188,6 @@ async def check_liveness(hosts: Hosts, seeds: range, report: Path) -> None:
         await check_order(session, books)
     reads = books.history.reads
     assert not [read for read in reads if read.sequence < (read.demanded or 0)], "stale reads"
-    hosts.check_no_quarantine()
+    hosts.check_no_hidden_failure()
     hosts.verify()
     print(f"Rounds: {len(seeds)}. None of {len(reads)} reads was stale, and the books are exact.")

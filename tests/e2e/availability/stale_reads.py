@@ -321,6 +321,6 @@ async def count_stale_reads(hosts: Hosts, cases: list[str], rounds: int, reads: 
                         stale_rounds[case] += 1
         for watcher in watchers:
             watcher.cancel()
-    hosts.check_no_quarantine()
+    hosts.check_no_hidden_failure()
     assert not stale_rounds, f"rounds with stale reads: {dict(stale_rounds)}"
     print("No read was stale.")

@@ -208,7 +208,7 @@ class Run:
         self._record(**vars(episode))
         with self._step(f"the audit after {fault}"):
             await asyncio.wait_for(check_load(self._session, self._books), RUN_S_MAX)
-            await asyncio.to_thread(self._hosts.check_no_quarantine)
+            await asyncio.to_thread(self._hosts.check_no_hidden_failure)
             assert self._books.cost.lost == 0, self._books.cost
         self._write_report()
 
@@ -309,7 +309,7 @@ class Run:
             "verify": lambda: asyncio.to_thread(hosts.run_in, "writer-1", "ewallet", "verify"),
             "verify --backup": lambda: asyncio.to_thread(hosts.verify_backup),
             "a rebuilt reader agrees": self._check_rebuilt_reader,
-            "no quarantine": lambda: asyncio.to_thread(hosts.check_no_quarantine),
+            "no quarantine or crash": lambda: asyncio.to_thread(hosts.check_no_hidden_failure),
         }
         if self._is_control:
             checks["no stall without a fault"] = self._check_control

@@ -36,7 +36,7 @@ def test_it_imports_nothing_of_the_wallet() -> None:
     imported = {
         line.split()[1].split(".")[0] for line in lines if line.startswith(("import ", "from "))
     }
-    assert imported - sys.stdlib_module_names == {"msgspec"}
+    assert imported - sys.stdlib_module_names == {"blake3", "msgspec"}
 
 
 @pytest.mark.parametrize(("index", "message"), [(0, "is broken"), (-1, "don't lead to the ends")])

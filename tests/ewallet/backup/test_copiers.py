@@ -35,6 +35,7 @@ from infra.backup.inventory import Inventory
 from infra.backup.locations import Folder
 from infra.broker.port import BrokerError, Consumer, Extent, StoredMessage
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
+from infra.fail_stop import EXIT
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 from tests.ewallet.backup.backup_world import (
@@ -136,6 +137,31 @@ async def test_each_cut_is_complete_and_tails_are_deleted_with_their_cuts(
     whole = stored(site.folder).cut
     assert whole.complete_ms == whole.taken_ms - 2_500, "idle partitions don't hold it back"
     assert read_cut(site.folder, whole.timeline, SECRET, [2]) == whole.of([2])
+
+
+async def test_an_unexpected_error_aborts_the_service_before_it_waits_for_any_copier(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.copiers(1)
+    service = await site.service(1)
+    broker = site.wallet.broker
+    happened: list[str] = []
+    request = broker.request
+
+    async def note_request(subject: str, data: bytes, *, timeout_s: float) -> bytes:
+        happened.append("request")
+        return await request(subject, data, timeout_s=timeout_s)
+
+    def run_out_of_memory(_folder: Folder, _name: str) -> None:
+        happened.clear()
+        raise MemoryError
+
+    monkeypatch.setattr(broker, "request", note_request)
+    monkeypatch.setattr(Folder, "delete", run_out_of_memory)  # once the session is open
+    EXIT.set(lambda _error: happened.append("abort"))
+    with pytest.raises(MemoryError):
+        await service.advance()
+    assert happened[0] == "abort"
 
 
 async def test_a_restore_has_two_minutes_to_read_a_cut_however_soon_it_is_superseded(

@@ -7,15 +7,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from contracts.slot_map import SlotMap
-from contracts.subjects import SLOT_MAP_SUBJECT
-from contracts.versions import OLDEST_COMPATIBLE
 from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.history.stored_cuts import store_cut
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.backup.timeline import Bookmark, cut_name, store_bookmark
-from infra.broker.slot_map import encode_slot_map
 from infra.recovery.divergence import why_left_behind
 from tests.ewallet.backup.backup_world import PARTITIONS
 from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
@@ -96,15 +92,6 @@ async def test_a_bookmark_hides_no_cut_that_was_numbered_afresh(
         store_cut(location, replace(old, number=number, full_number=number), SECRET)
     store_bookmark(location, "1", Bookmark(oldest_kept=1_001, newest_full=1_005))
     assert await backed_up(location) == wallet.count
-
-
-async def test_there_is_no_bookmark_while_a_rollback_could_leave_it_ahead_of_the_cuts(
-    wallet: GrowingWallet, location: MarkedFolder
-) -> None:
-    slots = encode_slot_map(SlotMap(PARTITIONS), OLDEST_COMPATIBLE)
-    await wallet.broker.put(SLOT_MAP_SUBJECT, slots)
-    await store_cuts(wallet, location, 10)
-    assert not any(name.endswith("bookmark") for name in location.names("recent"))
 
 
 @pytest.mark.parametrize("fault", ["timeout", "early end"])

@@ -10,7 +10,7 @@ import pytest
 from contracts.chain import genesis
 from contracts.messages.commands import OpenAccount
 from contracts.slot_map import SlotMap
-from contracts.versions import HAS_BOOKMARKS
+from contracts.versions import RELEASE
 from ewallet.backup.service.copier_client import GroupCopiers
 from ewallet.backup.service.copier_server import CopierServer
 from ewallet.backup.service.cut_writer import CutWriter
@@ -71,7 +71,7 @@ def store_tails(folder: Folder, cut_count: int) -> Cut:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.touch()
     journal = JournalCut(f"journal-0-{TIMELINE}", genesis(0), 0, 0, [])
-    return Cut(cut_count, cut_count, SlotMap(COPIERS), HAS_BOOKMARKS, 0, 0, {0: journal})
+    return Cut(cut_count, cut_count, SlotMap(COPIERS), RELEASE, 0, 0, {0: journal})
 
 
 async def test_pruning_outruns_a_cut_a_second_if_each_deletion_takes_30_ms(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from infra.broker.port import (
     Broker,
     NoResponseError,
 )
+from infra.fail_stop import EXIT
 from tests.infra.broker.implementations import Connect
 from tests.infra.broker.sample_journal import JOURNAL
 from tests.support.connections import DEADLINE_S
@@ -79,8 +80,9 @@ async def test_an_ended_subscription_delivers_no_messages(connect: Connect) -> N
     assert received == {"ended": [b"1"], "kept": [b"1", b"2"], "later": [b"2"]}
 
 
-async def test_closed_raises_what_a_handler_raised(connect: Connect) -> None:
-    """So a bug in a handler ends the process."""
+async def test_an_error_in_a_subscribers_handler_aborts_its_service(connect: Connect) -> None:
+    exits = asyncio.Queue[Exception]()
+    EXIT.set(exits.put_nowait)
     sender, subscriber = await connect(), await connect()
 
     def crash(data: bytes) -> None:
@@ -89,9 +91,8 @@ async def test_closed_raises_what_a_handler_raised(connect: Connect) -> None:
     await subscriber.subscribe("wallet.res.p", crash)
     await subscriber.last_sequence(JOURNAL)
     await sender.publish("wallet.res.p", b"1")
-    with pytest.raises(ValueError, match="1"):
-        async with asyncio.timeout(DEADLINE_S):
-            await subscriber.closed()
+    async with asyncio.timeout(DEADLINE_S):
+        assert repr(await exits.get()) == "ValueError(b'1')"
 
 
 async def test_a_request_gets_its_response(connect: Connect) -> None:

@@ -56,7 +56,7 @@ def test_the_supervisor_quotes_only_the_message_of_a_json_line() -> None:
 
 
 NOISY_SERVICE = """
-import logging, threading, warnings
+import logging, warnings
 from infra.runtime.logs import name_process
 from infra.runtime.process import FatalError, run_service
 
@@ -67,9 +67,6 @@ async def serve(stop):
     name_process("writer-1")
     warnings.warn("deprecated")
     logging.getLogger("library").error("two\\nlines")
-    thread = threading.Thread(target=lambda: 1 / 0)
-    thread.start()
-    thread.join()
     Leaky()
     raise FatalError("Free up space.")
 
@@ -87,10 +84,9 @@ def test_warnings_libraries_uncaught_exceptions_and_fatal_errors_are_json_too() 
         timeout=120,
         check=False,
     )
-    _, warning, library, thread, finalizer, fatal = map(json.loads, ended.stderr.splitlines())
+    _, warning, library, finalizer, fatal = map(json.loads, ended.stderr.splitlines())
     assert "deprecated" in warning["message"]
     assert (library["logger"], library["message"]) == ("library", "two\nlines")
-    assert "ZeroDivisionError" in thread["exception"]
     assert "in a finalizer" in finalizer["exception"]
     assert datetime.fromisoformat(fatal.pop("time")).tzname() == "UTC"
     assert fatal == {

@@ -72,7 +72,7 @@ def test_no_amount_goes_through_a_float() -> None:
         assert "parseFloat" not in file.body.decode(), path
 
 
-@pytest.mark.parametrize("path", ["/console/none.js", "/console/..%2fconfig.py", "/console/"])
+@pytest.mark.parametrize("path", ["/console/none.js", "/console/..%2fconfig.py", "/console//"])
 async def test_nothing_else_is_served(wallet: HttpWallet, path: str) -> None:
     async with wallet.client.get(path) as response:
         assert response.status == 404
@@ -94,6 +94,15 @@ async def test_the_root_redirects_browsers_to_the_console_and_others_to_the_docs
         assert (response.status, response.headers["Location"]) == (302, f".{address}")
     async with wallet.client.get("/", headers=headers) as response:
         assert (response.status, response.url.path) == (200, address)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("address", ["/console", "/docs", "/docs/errors"])
+async def test_a_page_is_found_with_a_trailing_slash(wallet: HttpWallet, address: str) -> None:
+    async with wallet.client.get(f"{address}/") as response:
+        assert (response.status, response.url.path) == (200, address)
+        (redirect,) = response.history
+        assert redirect.headers["Location"].startswith("../"), "a path prefix must survive"
 
 
 def test_the_vendored_libraries_say_where_they_are_from() -> None:

@@ -16,7 +16,7 @@ from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.frames import ANNOUNCEMENT, CHANGE_FRAME
 from contracts.messages.queries import Query, Response
 from contracts.subjects import change_subject, listen_subject, watched_subject
-from infra.runtime.process import until_closed
+from infra.fail_stop import EXIT
 from proxy.access.callers import Callers
 from proxy.access.identity import UNRESTRICTED, Identity, Scope, identify
 from proxy.access.quota import Limits
@@ -179,6 +179,8 @@ async def test_a_bug_in_delivering_a_change_ends_the_process(world: Services) ->
             super().deliver(update)
             assert update.message["type"] != "change", "a bug"
 
+    exits = asyncio.Queue[Exception]()
+    EXIT.set(exits.put_nowait)
     payer, payee = accounts_in(world, 0, 2)
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, OpenAccount(payer, "USD", 9), opening(payee))
@@ -186,11 +188,9 @@ async def test_a_bug_in_delivering_a_change_ends_the_process(world: Services) ->
             broken = Broken()
             made.watch(broken, payee, None)
             await broken.until(bool)
-            ending = asyncio.create_task(until_closed(world.proxy_connection))
             await submit(gateway, Transfer(payer, payee, 1, "USD", "t"))
-            with pytest.raises(AssertionError, match="a bug"):
-                async with asyncio.timeout(DEADLINE_S):
-                    await ending
+            async with asyncio.timeout(DEADLINE_S):
+                assert "a bug" in str(await exits.get())
 
 
 async def test_a_future_sequence_is_rejected_and_affects_no_other(world: Services) -> None:

@@ -15,6 +15,7 @@ from contracts.messages.status import (
     Disk,
     NatsServer,
     ProcessMetrics,
+    ProcessStart,
     ProxyMetrics,
     ProxyStatus,
     ReaderMetrics,
@@ -39,7 +40,12 @@ from tests.support.scraped import Scraped
 
 NOW_MS: Final = 1_800_000_000_000
 PROCESS: Final = ProcessMetrics(
-    "1.2.3", {"push": Histogram()}, Histogram(), {"quarantine": 0}, {"data": Disk(10, 100)}
+    "1.2.3",
+    {"push": Histogram()},
+    Histogram(),
+    {"quarantine": 0},
+    {"data": Disk(10, 100)},
+    ProcessStart("host", NOW_MS - 500),
 )
 SERVERS: Final = {
     "a:8222": NatsServer(is_healthy=True, disk=Disk(1, 4), round_trips_us={"b": 1_500}),
@@ -86,6 +92,12 @@ def scrape(*reports: ServiceStatus) -> Scraped:
 
 def other_reader(**changes: Any) -> ReaderStatus:
     return replace(READER, id="other", partitions=[replace(READER.partitions[0], **changes)])
+
+
+def test_a_process_of_the_previous_release_has_no_start_time() -> None:
+    old = replace(READER, metrics=ReaderMetrics(replace(PROCESS, start=None)))
+    starts = scrape(old, PROXY).by("role", "process_start_time_seconds", host="host")
+    assert starts == {"proxy": NOW_MS / 1_000 - 0.5}
 
 
 def test_a_test_wallets_transfers_age_by_its_own_clock() -> None:

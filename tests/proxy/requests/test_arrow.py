@@ -269,6 +269,12 @@ def test_memory_is_proportional_to_the_size_of_the_body(make: Callable[[], bytes
     assert python_bytes + pool.max_memory() < 25 * len(body)
 
 
+def with_id_offsets(*offsets: int) -> bytes:
+    """Return a stream with other offsets for its two transaction ids, which are ASCII."""
+    table = rows({"transaction_id": "t1"}, {"transaction_id": "t222"})
+    return stream(table).replace(struct.pack("<3i", 0, 2, 6), struct.pack("<3i", *offsets))
+
+
 @pytest.mark.parametrize(
     ("body", "why"),
     [
@@ -295,6 +301,9 @@ def test_memory_is_proportional_to_the_size_of_the_body(make: Callable[[], bytes
         (with_currency_field(pa.field("currency", pa.string_view())), "of type string_view"),
         (with_currency_field(pa.field("currency", pa.null())), "of type null"),
         (with_currency_field(pa.field("currency", pa.json_())), "of an extension type"),
+        (stream(PLAIN).replace(b"Salary", b"Sal\xffry"), "Invalid UTF8"),
+        (with_id_offsets(0, 7, 6), "ffset"),
+        (with_id_offsets(0, -1, 6), "ffset"),
         (stream(PLAIN) * 2, "more data follows"),
         (bytes(PLAIN.schema.serialize()) * 2, "not a schema followed by record batches"),
     ],

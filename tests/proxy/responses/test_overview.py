@@ -159,11 +159,11 @@ def test_a_nats_server_that_does_not_work_is_reported_once_and_leaves_the_wallet
     assert is_ready(found)
 
 
-def test_a_fault_of_the_backup_is_not_blamed_on_nats_even_beside_a_writer_of_2_3() -> None:
+def test_a_fault_of_the_backup_is_reported_once_and_leaves_the_wallet_ready() -> None:
     errors = ["The backup in s3://private is not being updated."]
-    new = WriterStatus("new", [led(0, 1)], [run(1)], nats_errors=errors, backup_errors=errors)
-    old = WriterStatus("old", [led(1, 1)], [], nats_errors=errors)
-    found = overview([new, old], BOTH_FOLLOWED)
+    first = WriterStatus("a", [led(0, 1)], [run(1)], backup_errors=errors)
+    second = WriterStatus("b", [led(1, 1)], [], backup_errors=errors)
+    found = overview([first, second], BOTH_FOLLOWED)
     assert (is_ready(found), named(found)) == (True, [("backup", "backup_failing")])
     assert "private" not in str(without_addresses(found["missing"]))
 

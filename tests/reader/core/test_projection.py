@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from contracts.accounts import Accounts
 from contracts.memos import memo_of
@@ -20,7 +21,7 @@ from contracts.messages.results import Result
 from contracts.postings import OutboxEvent, outbox_postings, transfer_postings
 from contracts.rejections import Rejection
 from reader.core.changes import entries_of
-from reader.core.snapshot import dump_state
+from reader.core.snapshot import dump_state, state_in
 from tests.reader.books import Fact
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import (
@@ -190,7 +191,8 @@ def test_a_columnar_frame_has_the_same_effect_as_its_events_one_by_one(
             for frame in writer.frames:
                 desk.take(frame, changes)
             desk.store_pending()
-            state = [*dump_state(desk.projection)]
+            # Only columns are stored with a key index, and the state says from where.
+            state = replace(state_in(dump_state(desk.projection)), key_index_from=0)
             left.append((state, changes, stored_rows(Path(folder))))
     assert left[0] == left[1]
 

@@ -462,7 +462,8 @@ def test_a_list_says_from_when_it_is_complete_after_files_of_2_1(tmp_path: Path)
     assert readers.pages("ann")[0].complete_from_ms is None
     (desk,) = readers.desks
     state, *chunks = dump_state(desk.projection)
-    older_state = msgpack.encode(msgpack.decode(state)[:-1])
+    _tag, *fields, _unlisted_until, _key_index_from = msgpack.decode(state)
+    older_state = msgpack.encode([14, *fields])
     store(desk.files, desk.memtable.begin_flush(), [older_state, *chunks])
     rolled_ms = desk.projection.at_ms
 

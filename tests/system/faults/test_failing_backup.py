@@ -14,6 +14,7 @@ from ewallet.nats.permissions import Role
 from tests.support.connections import DEADLINE_S, connected
 from tests.support.polling import until
 from tests.support.previous_release import extract_previous_release
+from tests.support.restarts import PLANNED_WITHOUT_BACKUP_FOLDER
 from tests.system.commands import status_of
 from tests.system.embedded_stack import Stack
 
@@ -46,6 +47,7 @@ def test_the_status_fails_until_the_backups_disk_is_mounted_also_in_the_previous
     stack: Stack, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     location = tmp_path / "unmounted"
+    stack.plan_restarts(PLANNED_WITHOUT_BACKUP_FOLDER)
     stack.configure(EWALLET_BACKUP=str(location)).start()
     ended = until(lambda: status_of(stack.url, "--json"), lambda ended: "no folder" in ended.stdout)
     codes = {each["code"] for each in json.loads(ended.stdout)["missing"]}

@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.server, pytest.mark.faults, pytest.mark.nightly]
 async def test_a_child_that_hangs_is_replaced_and_no_payment_is_lost(
     stack: Stack, roles: list[str]
 ) -> None:
+    stack.plan_restarts("is replaced, because it hangs")  # the test checks which
     folder = DataFolder(stack.start().data)
     until(folder.log("backup").read_text, lambda log: "up to date" in log)
     await open_accounts(stack.url)

@@ -2,7 +2,7 @@
 
 from string import ascii_letters
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
@@ -36,6 +36,9 @@ def test_stored_fingerprints_never_change() -> None:
 IDS = st.text(ascii_letters + "-", min_size=1, max_size=ID_LENGTH_MAX)
 
 
+@example([Transfer("a" * 16, "b" * 15, 1, "USD", "t" * 32)])  # ids that end with a block
+@example([Transfer("a" * 17, "b", 1, "USD", "t" * 49), Transfer("b", "c", 1, "USD", "t")])
+@example([Transfer("a" * 64, "b" * 64, 1, "USD", "t" * 64)])
 @given(
     st.lists(
         st.builds(

@@ -1,7 +1,8 @@
-"""A quarantined partition leaves the other partitions of its process running."""
+"""A passing error costs a writer a restart. A lasting one stops only its own partition."""
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,9 +13,12 @@ from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import StoredMessage
+from infra.recovery.quarantine import CRASHES_MAX
+from infra.storage.partition_store import PartitionStore
 from simulation.broker.broker import MemoryBroker
 from tests.writer.running import ALL, WriterCluster
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.machine import Decision, Machine
 
 pytestmark = pytest.mark.virtual_time
 
@@ -61,23 +65,69 @@ async def test_a_journal_that_triggers_a_bug_quarantines_only_its_own_partition(
     frame = EventFrame(1, 1, genesis(2).hash, 0, [Source("", 0, 1, len(events))], events)
     await wallet.client.ensure_streams(len(ALL) - 1)
     wallet.server.publish(journal_subject(2), EVENT_FRAME.encode(frame))
+    for _ in range(CRASHES_MAX):
+        async with wallet.writer("a", may_abort=True):
+            assert repr(await wallet.abort_error("a")) == "KeyError('nobody')"
     async with wallet.writer("a") as a:
         await wallet.until(lambda: led(wallet) == {*ALL} - {2} and a.quarantine.reasons != {})
-        assert "KeyError('nobody')" in a.quarantine.reasons[2]
+        assert "KeyError" in a.quarantine.reasons[2]
 
 
-async def test_an_unbalanced_snapshot_quarantines_only_its_own_partition(
+async def test_a_command_that_triggers_a_bug_quarantines_only_its_own_partition_until_a_restart(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decide = Machine.decide
+
+    def fail_on_commands(machine: Machine, *arguments: Any) -> Decision:
+        if arguments[0] and arguments[0][0].frame.sender_id == "proxy":
+            raise KeyError("poison")
+        return decide(machine, *arguments)
+
+    monkeypatch.setattr(Machine, "decide", fail_on_commands)
+    for _ in range(CRASHES_MAX):
+        async with wallet.writer("a", may_abort=True):
+            await wallet.open_account(1)
+            assert isinstance(await wallet.abort_error("a"), KeyError)
+    async with wallet.writer("a") as a:
+        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and a.quarantine.reasons != {})
+        await a.leave()
+
+    monkeypatch.undo()
+    async with wallet.writer("a"):
+        await wallet.until(lambda: led(wallet) == {*ALL})
+
+
+async def test_a_snapshot_that_runs_out_of_memory_costs_a_restart(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_out_of_memory(*_arguments: object) -> None:
+        raise MemoryError
+
+    wallet.snapshot_events = 1
+    async with wallet.writer("a", may_abort=True):
+        await wallet.until(lambda: led(wallet) == {*ALL})
+        monkeypatch.setattr(PartitionStore, "store", run_out_of_memory)
+        await wallet.open_account(1)
+        assert isinstance(await wallet.abort_error("a"), MemoryError)
+
+    monkeypatch.undo()
+    async with wallet.writer("a"):
+        await wallet.until(lambda: led(wallet) == {*ALL})
+
+
+async def test_an_unbalanced_state_is_never_stored_and_a_restart_cures_it(
     wallet: WriterCluster,
 ) -> None:
     wallet.snapshot_events = 1
-    async with wallet.writer("a") as a:
+    async with wallet.writer("a", may_abort=True) as a:
         await wallet.until(lambda: led(wallet) == {*ALL})
         (writer,) = (each for each in a.all_partitions if each.partition == 1)
         assert writer.leader is not None
         writer.leader.machine.partition.accounts.in_transit_minor["USD"] = 5
         await wallet.open_account(1)
-        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and a.quarantine.reasons != {})
-        assert "money was made or lost" in a.quarantine.reasons[1]
+        assert "money was made or lost" in str(await wallet.abort_error("a"))
+    async with wallet.writer("a"):
+        await wallet.until(lambda: led(wallet) == {*ALL})
 
 
 async def test_an_unresponsive_journal_blocks_no_other_partition(

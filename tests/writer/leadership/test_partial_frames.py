@@ -12,8 +12,7 @@ from contracts.messages.events import Event, TransferCompleted, TransferRejected
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError
-from simulation.broker.consumer import MemoryConsumer
-from tests.writer.running import PARTITIONS, WriterCluster, never
+from tests.writer.running import PARTITIONS, WriterCluster
 from writer.core.partition import Partition
 
 pytestmark = pytest.mark.virtual_time
@@ -70,11 +69,12 @@ async def test_a_transfer_is_credited_once_if_its_replay_fails_together_with_nat
 
     async with wallet.writer("a"):
         await open_accounts(wallet)
-        async with wallet.writer("b") as b:
+        async with wallet.writer("b", may_abort=True) as b:
             await wallet.until(lambda: all(each.is_running for each in b.all_partitions))
             monkeypatch.setattr(wallet.connections["b"], "last_sequence", pay_and_fail_once)
-            await wallet.until(replay_has_failed.is_set)
+            assert isinstance(await wallet.abort_error("b"), MemoryError)
 
+        async with wallet.writer("b") as b:
             wallet.connections["a"].die()
             await wallet.until(lambda: all(each.leader for each in b.all_partitions))
             await wallet.command(0, Transfer(ANN, BANK, 11, "USD", "too-much"))
@@ -88,15 +88,13 @@ async def test_a_transfer_is_not_lost_if_its_decision_fails_just_before_a_snapsh
 ) -> None:
     wallet = WriterCluster(tmp_path)
     decision_has_failed = run_out_of_memory(monkeypatch, after_successes=0)
-    async with wallet.writer("a") as a:
+    async with wallet.writer("a", may_abort=True) as a:
         await open_accounts(wallet)
         [writer] = (each for each in a.all_partitions if each.partition == 0)
-        with monkeypatch.context() as slow_exit:
-            slow_exit.setattr(MemoryConsumer, "close", never)
-            await wallet.command(0, TOP_UP)
-            await decision_has_failed.wait()
-            await writer.renew()
-            await asyncio.sleep(1)
+        await wallet.command(0, TOP_UP)
+        await decision_has_failed.wait()
+        await writer.renew()
+        await asyncio.sleep(1)
 
     async with wallet.writer("a"):
         await wallet.until_even()

@@ -39,25 +39,36 @@ ARROW_METADATA_COLUMNS_MAX: Final = 32
 _REQUIRED: Final = (*ID_COLUMNS, "currency")
 _AMOUNTS: Final = ("amount", "amount_minor")
 _COLUMNS: Final = (*_REQUIRED, *_AMOUNTS, "reference")
+_REPETITIVE: Final = ("from_account_id", "to_account_id", "currency")
+"""The columns that are sent dictionary-encoded if they are categorical in the caller's table.
+
+A reference is not, because its dictionary could decode to more than the wallet allows.
+"""
 
 _EXACT_FLOAT_MAX: Final = 2**53 - 1
 
 
 class ArrowBatch:
-    """A batch that is sent as an Arrow IPC stream."""
+    """A batch that is sent as an Arrow IPC stream, with dictionaries for `categorical` columns."""
 
     content_type = "application/vnd.apache.arrow.stream"
 
-    def __init__(self, table: Any) -> None:
+    def __init__(self, table: Any, categorical: Sequence[str]) -> None:
         self._table = table.combine_chunks()  # the wallet limits the record batches in a stream
+        self._categorical = categorical
 
     def __len__(self) -> int:
         return len(self._table)
 
     def encode(self) -> bytes:
+        # The caller's dictionaries may be far larger than a batch, so each batch gets its own.
+        table = self._table
+        for name in self._categorical:
+            index = table.column_names.index(name)
+            table = table.set_column(index, name, _dictionary_encoded(table[name]))
         sink = pa.BufferOutputStream()
-        with pa.ipc.new_stream(sink, self._table.schema) as writer:
-            writer.write_table(self._table)
+        with pa.ipc.new_stream(sink, table.schema) as writer:
+            writer.write_table(table)
         return bytes(sink.getvalue())
 
     def parse(self, response: Response) -> list[TransferOutcome] | None:
@@ -85,7 +96,7 @@ class ArrowBatch:
         return outcomes if len(outcomes) == len(self._table) else None
 
     def take(self, indices: Sequence[int]) -> Self:
-        return type(self)(self._table.take(indices))
+        return type(self)(self._table.take(indices), self._categorical)
 
     def rows(self) -> list[dict[str, Any]]:
         return list(map(with_nested_metadata, self._table.to_pylist()))
@@ -119,7 +130,9 @@ def table_batches(
         raise _rejected(f"it can't be converted to Arrow: {error}") from error
     if not table.num_rows:
         return
-    table = pa.table({name: _column(name, table.column(at)) for name, at in _find(table).items()})
+    columns = {name: table.column(at) for name, at in _find(table).items()}
+    categorical = [name for name in _REPETITIVE if pa.types.is_dictionary(columns[name].type)]
+    table = pa.table({name: _column(name, column) for name, column in columns.items()})
     if ids is not None:
         ids.check(table)
     optional = [name for name in table.column_names if name not in (*_REQUIRED, *_AMOUNTS)]
@@ -134,7 +147,7 @@ def table_batches(
         default_rows = ARROW_ROWS_DEFAULT // 2 if key_count else ARROW_ROWS_DEFAULT
         size = batch_size or default_rows
         for start in range(0, len(table), size):
-            yield ArrowBatch(table.slice(start, size))
+            yield ArrowBatch(table.slice(start, size), categorical)
         return
     # Only the wallet knows each currency's decimals, so decimal amounts go as JSON.
     chunks = table.to_batches(JSON_TRANSFERS_MAX)
@@ -202,6 +215,15 @@ def _decoded(chunk: Any) -> Any:
     if chunk.type == pa.uuid():
         return pa.array([each and str(each) for each in chunk.to_pylist()], pa.string())
     return chunk
+
+
+def _dictionary_encoded(column: Any) -> Any:
+    """Return strings as a dictionary of the distinct ones, with the narrowest indices that fit."""
+    encoded = column.combine_chunks().dictionary_encode()
+    for index_type in (pa.int8(), pa.int16()):
+        if len(encoded.dictionary) <= 2 ** (index_type.bit_width - 1):
+            return encoded.cast(pa.dictionary(index_type, pa.string()))
+    return encoded
 
 
 def _are_whole_floats(column: Any) -> bool:

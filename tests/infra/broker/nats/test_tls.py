@@ -1,6 +1,7 @@
 """Services and NATS servers encrypt their connections, with certificates that may be replaced."""
 
 import asyncio
+import sys
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -71,3 +72,12 @@ async def test_a_missing_ca_file_is_reported(tmp_path: Path) -> None:
         await NatsBroker.connect(
             "tls://127.0.0.1:1", name="test", role="writer", ca_file=str(tmp_path / "none")
         )
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only there does reading this file give EIO")
+async def test_a_ca_file_that_the_disk_fails_to_read_is_worth_a_restart() -> None:
+    with pytest.raises(BrokerError, match="Input/output") as failure:
+        await NatsBroker.connect(
+            "tls://127.0.0.1:1", name="test", role="writer", ca_file="/proc/self/mem"
+        )
+    assert not isinstance(failure.value, FatalBrokerError)

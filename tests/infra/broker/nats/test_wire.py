@@ -19,7 +19,7 @@ from nats.aio.client import Client, ServerVersion
 
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
-from infra.broker.nats.wire import Wire, run_with_timeout
+from infra.broker.nats.wire import Message, Wire, run_with_timeout
 from infra.broker.port import DisconnectedError, FatalBrokerError, NoResponseError
 from tests.support.connections import DEADLINE_S, connected
 
@@ -339,3 +339,12 @@ def test_a_cluster_needs_a_server_that_places_no_queue_on_a_dead_one() -> None:
     check_version(ServerVersion("2.15.1"), replicas=3)
     with pytest.raises(FatalBrokerError, match=r"2\.15\.0 is too old: install 2\.15\.1"):
         check_version(ServerVersion("2.15.0"), replicas=3)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("data", [b"", b'{"a":' * 100_000], ids=len)
+async def test_a_forged_advisory_of_a_shutdown_is_ignored(data: bytes) -> None:
+    """An exception in this handler would abort every writer."""
+    peer = Peer()
+    async with await peer.start(), connected(peer.url) as broker:
+        broker._on_lame_duck(Message("$SYS.SERVER.s.LAMEDUCK", "", data, b""))  # noqa: SLF001

@@ -1,0 +1,88 @@
+"""Checks and listings of files that never mistake an error for a missing file.
+
+`Path.exists`, `is_dir`, `glob`, `os.access` and their kin report a failed system call as "no such
+file", some of them only since Python 3.14. After one EIO, a caller would then replace a secret or
+empty a history folder. The functions here raise OSError if a system call fails for any other reason
+than a missing file, and `tests/test_file_checks.py` bans the others in the server.
+"""
+
+import errno
+import os
+import stat
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final
+
+ABSENT_ERRORS: Final = (FileNotFoundError, NotADirectoryError)
+"""The errors that prove that a path names nothing."""
+
+_PERMANENT: Final = frozenset(
+    {
+        errno.EACCES,
+        errno.EISDIR,
+        errno.ELOOP,
+        errno.ENAMETOOLONG,
+        errno.ENOENT,
+        errno.ENOEXEC,
+        errno.ENOTDIR,
+        errno.EPERM,
+        errno.EROFS,
+    }
+)
+"""Mistakes in the setup, which only an operator can correct."""
+
+
+def is_transient(error: BaseException) -> bool:
+    """Return whether a file operation's error may pass by itself, and so says nothing of the file.
+
+    >>> is_transient(OSError(errno.EIO, "")), is_transient(OSError(errno.EACCES, ""))
+    (True, False)
+    """
+    if isinstance(error, OSError):
+        return error.errno not in _PERMANENT
+    return isinstance(error, MemoryError)
+
+
+def file_status(path: Path, *, follow_symlinks: bool = True) -> os.stat_result | None:
+    """Return the result of stat(2), or None if there is no such file."""
+    try:
+        return path.stat(follow_symlinks=follow_symlinks)
+    except ABSENT_ERRORS:
+        return None
+
+
+def exists(path: Path) -> bool:
+    """Return whether there is a file or a folder at this path."""
+    return file_status(path) is not None
+
+
+def is_folder(path: Path) -> bool:
+    """Return whether there is a folder at this path."""
+    status = file_status(path)
+    return status is not None and stat.S_ISDIR(status.st_mode)
+
+
+def is_link(path: Path) -> bool:
+    """Return whether there is a symbolic link at this path."""
+    status = file_status(path, follow_symlinks=False)
+    return status is not None and stat.S_ISLNK(status.st_mode)
+
+
+def is_mount_point(path: Path) -> bool:
+    """Return whether a path leads to a folder that is on another file system than its parent."""
+    return is_folder(path) and path.stat().st_dev != (path / "..").stat().st_dev
+
+
+def find_paths(folder: Path, pattern: str) -> list[Path]:
+    """Return the sorted paths below a folder that match a pattern such as "history/*/ids-?".
+
+    A folder that doesn't exist has none.
+    """
+    first, _, rest = pattern.partition("/")
+    try:
+        found = sorted(path for path in folder.iterdir() if fnmatchcase(path.name, first))
+    except ABSENT_ERRORS:
+        return []
+    if not rest:
+        return found
+    return [path for subfolder in found for path in find_paths(subfolder, rest)]
