@@ -2,7 +2,8 @@
 
 customers   sign-up, passwords and sessions
 payments    top-ups, payments to friends, refunds and withdrawals: all that moves money
-ledger      the writes to the wallet, which are repeated after a restore
+ledger      makes and records the writes to the wallet
+recovery    repeats the writes that a restore of the wallet has lost
 history     a customer's statement, with names and notes
 tokens      lets a browser watch its own account
 server      the HTTP routes

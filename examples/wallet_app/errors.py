@@ -11,3 +11,7 @@ class DeclinedError(Exception):
 
 class StuckError(Exception):
     """A payment can be neither finished nor undone without a person. The message says why."""
+
+
+class RestoredError(Exception):
+    """The wallet was restored while the app ran, and may lack writes that the app has recorded."""

@@ -2,12 +2,18 @@
 
 import re
 import shutil
+import signal
 import socket
+import sqlite3
+import ssl
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 from uuid import uuid4
 
 import pytest
@@ -15,15 +21,29 @@ from playwright.sync_api import Browser, expect
 
 from ewallet_client import WalletClient
 from examples.wallet_app.payments import BANK, CARDS, CLEARING
-from tests.browser.wallet_app import FAIL, App, Customer, check_totals, respond, silence
+from tests.browser.wallet_app import (
+    FAIL,
+    App,
+    Caller,
+    Customer,
+    check_totals,
+    respond,
+    silence,
+    until_sync_point,
+)
 from tests.support.certificates import make_certificate
 from tests.support.polling import until
-from tests.system.commands import ewallet
+from tests.system.commands import COMMAND_S_MAX, ewallet
 from tests.system.embedded_stack import Stack
+from tests.system.examples import ROOT
 
 pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("app copy")]
 
 SignUp = Callable[[], Customer]
+
+TRANSFER = "/wallet/transfer"
+COUNT_COMPLETED = "SELECT count(*) FROM transfers WHERE rejection IS NULL"
+PUBLIC_ORIGIN = "https://pocket.example"
 
 
 def copied_app(folder: Path) -> App:
@@ -59,6 +79,7 @@ class Site:
             "EWALLET_TLS_CERT": str(self._tls.certificate),
             "EWALLET_TLS_KEY": str(self._tls.key),
         }
+        settings["EWALLET_HTTP_ORIGINS"] += f",{PUBLIC_ORIGIN}"
         self.stack = Stack(folder / "wallet", **settings)
         cleanup.callback(self.stack.end)
         self._start_wallet("--test-clock=2000-01-01T12:00:00Z")
@@ -66,8 +87,9 @@ class Site:
     def _start_wallet(self, *options: str) -> None:
         self.stack.start(*options)
         self.app.key = self.create_key(*self.scopes)
-        key = self.create_key(*self.scopes, "--scope=operate", "--scope=force")
-        client = WalletClient(self._url, key=key, ca_file=str(self._tls.certificate))
+        extra_scopes = ("--scope=operate", "--scope=force", "--scope=monitor")
+        self._key = self.create_key(*self.scopes, *extra_scopes)
+        client = WalletClient(self._url, key=self._key, ca_file=str(self._tls.certificate))
         self.operator = self._cleanup.enter_context(client)
 
     def ewallet(self, *words: object) -> str:
@@ -86,11 +108,51 @@ class Site:
         self.ewallet("backup", "export", backup)
         return backup
 
-    def restore(self, backup: Path) -> None:
+    def restore(self, backup: Path, *, turns_clock_back: bool = False) -> None:
+        """Restore the wallet. A test wallet's clock goes back with it, but a real one's doesn't."""
+        later = self.now() + timedelta(minutes=5)
         self.stack.stop()
-        self.stack.data = backup.with_suffix("")
+        self.stack.data = self._folder / uuid4().hex[:8]
         self.ewallet("restore", backup)
         self._start_wallet()
+        if not turns_clock_back:
+            self.operator.move_clock(later)
+
+    def now(self) -> datetime:
+        return datetime.fromisoformat(self.operator.account(BANK)["as_of"])
+
+    def copy_disk(self) -> Path:
+        """Return a copy of the wallet's data folder, which has its API keys, unlike a backup."""
+        self.stack.stop()
+        copy = shutil.copytree(self.stack.data, self._folder / uuid4().hex[:8])
+        self.stack.start()
+        return copy
+
+    def get(self, path: str, **headers: str) -> tuple[Any, str]:
+        """Return the headers and the body of the wallet's response to the operator."""
+        headers["Authorization"] = f"Bearer {self._key}"
+        tls = ssl.create_default_context(cafile=self._tls.certificate)
+        request = Request(self._url + path, headers=headers)  # noqa: S310
+        with urlopen(request, context=tls, timeout=COMMAND_S_MAX) as response:  # noqa: S310
+            return response.headers, response.read().decode()
+
+    def requests(self) -> Counter[str]:
+        """Return the wallet's requests since its start, by route."""
+        _, metrics = self.get("/metrics")
+        series = r'(?m)^ewallet_http_requests_total\{.*route="(/wallet[^"]*)".* (\d+)'
+        counts: Counter[str] = Counter()
+        for route, count in re.findall(series, metrics):
+            counts[route] += int(count)
+        return counts
+
+    def requests_of_a_start(self, *options: str) -> Counter[str]:
+        """Count the requests of a start, which ends where the app would open its port."""
+        before = self.requests()
+        with socket.create_server(("127.0.0.1", self.app.port)):
+            exit_code = 0 if "--repeat-only" in options else 1
+            output = self.app.run(*self.options, *options, exit_code=exit_code)
+        assert exit_code == 0 or "If a port is in use" in output, output
+        return self.requests() - before
 
     def book_what_the_log_lists(self, state: str = "completed") -> None:
         """Resolve the declined repeats as the tutorial says."""
@@ -99,7 +161,7 @@ class Site:
             self.operator.transfer(payer, payee, amount, "KRW", transaction_id, force=True)
         self.app.sql("app", "UPDATE payments SET state = ? WHERE state = 'review'", state)
 
-    def balances(self, *customers: Customer) -> list[str]:
+    def balances(self, *customers: Customer | Caller) -> list[str]:
         return [self.operator.account(each.account_id)["balance"] for each in customers]
 
 
@@ -112,24 +174,38 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 @pytest.fixture
-def sign_up(browser: Browser, site: Site) -> Iterator[SignUp]:
-    """Runs the app. After the test, the wallet must agree with both providers."""
+def app(site: Site) -> Iterator[App]:
+    """The running app. After the test, the wallet must agree with both providers."""
+    try:
+        site.start_app()
+        yield site.app
+        check_totals(site.app, site.operator)
+    finally:
+        site.app.kill()
+
+
+@pytest.fixture
+def sign_up(browser: Browser, app: App) -> Iterator[SignUp]:
+    """Opens a browser for each new customer of the running app."""
 
     def sign_up() -> Customer:
         options = {"ignore_https_errors": True, "timezone_id": "UTC"}
-        customer = Customer(browser, site.app.url, uuid4().hex[:16], **options)
+        customer = Customer(browser, app.url, uuid4().hex[:16], **options)
         cleanup.callback(customer.context.close)
         return customer
 
     with ExitStack() as cleanup:
-        site.start_app()
-        cleanup.callback(site.app.kill)
         yield sign_up
-        check_totals(site.app, site.operator)
 
 
 def pay(customer: Customer, route: str, amount: str, pretend: str = "accept", **fields: str) -> Any:
     return customer.post(route, amount=amount, pretend=pretend, **fields).json()
+
+
+@contextmanager
+def without_sync_points(app: App) -> Iterator[None]:
+    with app.trigger("app", "BEFORE INSERT ON sync_points", FAIL):
+        yield
 
 
 def test_each_mistake_in_the_set_up_gets_a_sentence(site: Site, tmp_path: Path) -> None:
@@ -144,7 +220,7 @@ def test_each_mistake_in_the_set_up_gets_a_sentence(site: Site, tmp_path: Path) 
     assert "rejects the app's tokens" in app.run(*site.options)
 
 
-@pytest.mark.usefixtures("sign_up")
+@pytest.mark.usefixtures("app")
 def test_the_payments_of_a_trial_never_reach_the_next_wallet(site: Site) -> None:
     site.app.kill()
     assert "belongs to another wallet" in site.app.run("--wallet-url=https://127.0.0.1:1")
@@ -253,8 +329,7 @@ def test_a_declined_repeat_blocks_its_customer_until_a_person_decides(
         pay(joon, "withdrawal", "450")  # his money waits in the clearing account
     backup = site.back_up()
     pay(mina, "withdrawal", "400")
-    now = datetime.fromisoformat(site.operator.account(BANK)["as_of"])
-    site.operator.move_clock(now + timedelta(days=1))
+    site.operator.move_clock(site.now() + timedelta(days=1))
     withdrawal = pay(mina, "withdrawal", "400")
     top_up = pay(mina, "top-up", "700")  # fits under her cap only after both withdrawals
     with silence(app, "pretend-cards"):
@@ -275,6 +350,15 @@ def test_a_declined_repeat_blocks_its_customer_until_a_person_decides(
     mina.withdraw("100")
     expect(mina.page.get_by_role("alert")).to_contain_text("checked an earlier payment")
     assert pay(joon, "top-up", "1")["state"] == "completed"
+
+    # A sync point now covers the declined repeats, but nobody has booked them.
+    until_sync_point(app)
+    app.kill()
+    app.sql("app", "UPDATE payments SET state = 'completed' WHERE state = 'review'")
+    site.start_app()
+    in_review = app.sql("app", "SELECT id FROM payments WHERE state = 'review'")
+    assert set(in_review) == {(withdrawal["id"],), (top_up["id"],)}
+    assert "Repeating" not in app.log.read_text()
 
     site.book_what_the_log_lists()
     respond(app, "pretend-bank")
@@ -318,3 +402,229 @@ def test_a_payment_that_a_person_booked_outlasts_a_second_restore_and_can_be_ref
     site.start_app()
     assert app.sql("app", in_review) == []
     assert site.balances(mina, joon) == ["100", "0"]
+
+
+def test_the_tutorials_production_command_admits_its_public_origin_and_no_other(
+    site: Site, app: App, tmp_path: Path
+) -> None:
+    tutorial = (ROOT / "docs" / "guide" / "wallet-app.md").read_text()
+    (command,) = set(re.findall(r"(?m)-m myapp (.+)$", tutorial))
+    options = command.split()
+    assert f"EWALLET_HTTP_ORIGINS={PUBLIC_ORIGIN}\n" in copied_app(tmp_path).run(*options)
+
+    app.kill()
+    app.start(*options, *site.options)  # the last --wallet-url counts
+    mina = Caller(app, PUBLIC_ORIGIN)
+    assert "Secure" in mina.cookie
+    assert mina.post("top-up", amount="5")["state"] == "completed"
+    headers, _ = site.get(f"/wallet/accounts/{mina.account_id}", Origin=PUBLIC_ORIGIN)
+    assert headers["Access-Control-Allow-Origin"] == PUBLIC_ORIGIN
+    for other in (app.url, "http://pocket.example"):
+        with pytest.raises(HTTPError, match="403") as rejection:
+            Caller(app, other)
+        rejection.value.close()
+
+
+def test_an_origin_is_read_as_a_browser_would_send_it(site: Site, tmp_path: Path) -> None:
+    app = copied_app(tmp_path)
+    printed = app.run(*site.options, "--origin=https://Pocket.example:443/")
+    assert f"EWALLET_HTTP_ORIGINS={PUBLIC_ORIGIN}\n" in printed
+    assert "name a scheme and a host" in app.run("--origin=pocket.example", exit_code=2)
+
+
+def test_a_start_costs_what_was_lost_and_not_what_came_before(site: Site, app: App) -> None:
+    until_sync_point(app)
+    app.kill()
+    ordinary = site.requests_of_a_start()
+    assert TRANSFER not in ordinary
+    site.start_app()
+    mina = Caller(app)
+    for _ in range(20):
+        mina.post("top-up", amount="1")
+    until_sync_point(app)
+    app.kill()
+    assert site.requests_of_a_start() == ordinary
+    assert "Repeat" not in app.log.read_text()
+
+    backup = site.back_up()
+    site.start_app()
+    for _ in range(3):
+        mina.post("top-up", amount="100")
+    until_sync_point(app)
+    app.kill()
+    site.restore(backup)
+    after_restore = site.requests_of_a_start()
+    assert after_restore[TRANSFER] == 3
+    # Each lost write costs its repeat, its lookup, and at most one lost sync point.
+    assert after_restore.total() <= ordinary.total() + 3 * 3
+    assert "Repeated" in app.log.read_text()
+    assert site.balances(mina) == ["320"]
+    assert site.requests_of_a_start() == ordinary
+
+    ((completed,),) = app.sql("app", COUNT_COMPLETED)
+    assert site.requests_of_a_start("--repeat-only")[TRANSFER] == completed
+
+
+def test_two_restores_in_a_row_lose_nothing_although_a_row_is_deleted_and_the_app_runs(
+    site: Site, app: App
+) -> None:
+    mina = Caller(app)
+    older = site.back_up()
+    mina.post("top-up", amount="100")
+    unwanted = mina.post("top-up", amount="1")
+    until_sync_point(app)
+    app.kill()
+    app.sql("app", "DELETE FROM transfers WHERE id = ?", unwanted["id"])
+    newer = site.back_up()
+
+    site.start_app()
+    mina.post("withdrawal", amount="30")  # must not get the deleted row's number
+    joon = Caller(app)
+    mina.post("send", amount="20", to=joon.name)
+    until_sync_point(app)
+    app.kill()
+    site.restore(newer)
+    site.start_app()
+    assert site.balances(mina, joon) == ["51", "20"]
+
+    joon.post("withdrawal", amount="20")  # needs all of the earlier writes, in their order
+    until_sync_point(app)
+    site.restore(older)  # while the app runs, whose key the restored wallet lacks
+    too_much = mina.post("withdrawal", amount="51")
+    assert too_much["state"] == "pending"
+    until(app.log.read_text, lambda text: "a sync point failed" in text)
+    app.kill()
+    app.sql("pretend-cards", "DELETE FROM orders WHERE id = ?", unwanted["id"])
+    site.start_app()
+    assert site.balances(mina, joon) == ["50", "0"]
+    outcome = app.sql("app", "SELECT state, reason FROM payments WHERE id = ?", too_much["id"])
+    assert outcome == [("failed", "insufficient_funds")]
+
+
+def test_a_declined_repeat_needs_no_booking_once_a_newer_backup_has_its_transfer(
+    site: Site, app: App
+) -> None:
+    mina = Caller(app)
+    mina.post("top-up", amount="900")
+    older = site.back_up()
+    mina.post("withdrawal", amount="400")
+    site.operator.move_clock(site.now() + timedelta(days=1))
+    mina.post("withdrawal", amount="400")
+    app.kill()
+    newer = site.back_up()
+    site.restore(older)
+    site.start_app()
+    assert "spending_limit_exceeded" in app.log.read_text()  # both fell on one day
+    app.kill()
+
+    site.restore(newer)
+    site.start_app()
+    site.book_what_the_log_lists()
+    assert site.balances(mina) == ["100"]
+    assert "needs a person" not in app.log.read_text()
+
+
+def test_a_repeat_in_conflict_is_not_listed_for_booking(site: Site, app: App) -> None:
+    mina, joon = Caller(app), Caller(app)
+    mina.post("top-up", amount="100")
+    sent = mina.post("send", amount="30", to=joon.name)
+    refund = joon.post("refund", payment_id=sent["id"])
+    app.kill()
+    # A repeat names another original if that was booked by a person, and its row is deleted since.
+    app.sql("app", "UPDATE transfers SET refund_of = 'deleted' WHERE id = ?", refund["id"])
+    output = app.run(*site.options, "--repeat-only", exit_code=0)
+    app.sql("app", "DELETE FROM transfers WHERE id = ?", refund["id"])
+    app.sql("app", "UPDATE payments SET state = 'completed' WHERE id = ?", refund["id"])
+    assert "may have paid" in output
+    assert "Book " not in output
+    assert site.balances(mina, joon) == ["100", "0"]
+
+
+def test_a_sync_point_that_is_ahead_of_the_wallets_clock_counts_as_lost(
+    site: Site, app: App
+) -> None:
+    mina = Caller(app)
+    until_sync_point(app)
+    backup = site.back_up()
+    site.operator.move_clock(site.now() + timedelta(minutes=10))
+    with without_sync_points(app):
+        for _ in range(20):  # more events than the restore itself adds
+            mina.post("top-up", amount="1")
+    until_sync_point(app)
+    later = site.now()
+    app.kill()
+    site.restore(backup, turns_clock_back=True)
+    site.start_app()
+    assert site.balances(mina) == ["20"]
+    site.operator.move_clock(later)
+
+
+@pytest.mark.parametrize("lost", ["a sync point", "only a transfer", "only an opening"])
+def test_the_app_stops_if_the_wallet_goes_back_and_keeps_its_keys(
+    site: Site, app: App, lost: str
+) -> None:
+    mina = Caller(app)
+    until_sync_point(app)
+    with ExitStack() as faults:
+        if lost != "a sync point":  # the app's latest cursor stays valid
+            faults.enter_context(without_sync_points(app))
+        copy = site.copy_disk()
+        if lost == "only an opening":
+            mina = Caller(app)
+        else:
+            assert mina.post("top-up", amount="100")["state"] == "completed"
+        if lost == "a sync point":
+            until_sync_point(app)
+        later = site.now() + timedelta(minutes=5)
+        site.stack.stop()
+    site.stack.data = copy
+    site.stack.start()
+    site.operator.move_clock(later)
+    assert app.process.wait(COMMAND_S_MAX) == 1
+    assert "The wallet was restored while the app ran" in app.log.read_text()
+    site.start_app()
+    assert site.balances(mina) == ["0" if lost == "only an opening" else "100"]
+
+
+def test_repeats_wait_for_an_unavailable_wallet_and_show_their_progress(
+    site: Site, app: App
+) -> None:
+    Caller(app).post("top-up", amount="1")
+    app.kill()
+    with closing(sqlite3.connect(app.data / "app.db")) as db:
+        db.execute("BEGIN IMMEDIATE")  # holds the app up in its first repeat
+        app.spawn(*site.options, "--repeat-only")
+        until(app.log.read_text, lambda text: "Repeating" in text or app.process.poll())
+        app.process.send_signal(signal.SIGSTOP)
+    site.stack.stop()
+    try:
+        app.process.send_signal(signal.SIGCONT)
+        until(app.log.read_text, lambda text: "Waiting for" in text or app.process.poll())
+    finally:
+        site.stack.start()
+    assert app.process.wait(COMMAND_S_MAX) == 0, app.log.read_text()
+    progress = re.findall(r"Repeated (\d+) of (\d+)", app.log.read_text())
+    done = [int(count) for count, _ in progress]
+    assert len(done) > 1
+    assert done == sorted(set(done))
+    assert done[-1] == int(progress[-1][1])
+
+
+def test_the_database_of_release_2_5_keeps_its_writes(site: Site, app: App) -> None:
+    Caller(app).post("top-up", amount="100")
+    app.kill()
+    ((completed,),) = app.sql("app", COUNT_COMPLETED)
+    openings = app.sql("app", "SELECT account_id, settings FROM openings ORDER BY account_id")
+    app.sql("app", "DROP TABLE sync_points")
+    for table, columns in {
+        "openings": "account_id, settings",
+        "transfers": "id, payer, payee, amount, refund_of, completed_at, sequence, rejection",
+    }.items():
+        app.sql("app", f"CREATE TABLE unnumbered AS SELECT {columns} FROM {table}")  # noqa: S608
+        app.sql("app", f"DROP TABLE {table}")
+        app.sql("app", f"ALTER TABLE unnumbered RENAME TO {table}")
+    assert site.requests_of_a_start()[TRANSFER] == completed
+    assert TRANSFER not in site.requests_of_a_start()
+    assert (
+        app.sql("app", "SELECT account_id, settings FROM openings ORDER BY account_id") == openings
+    )

@@ -1,5 +1,6 @@
 """Runs the example wallet app as `make app` does, and uses it as its customers do."""
 
+import json
 import socket
 import sqlite3
 import subprocess
@@ -9,6 +10,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
+from urllib.request import Request, urlopen
 from uuid import uuid4
 
 import psutil
@@ -40,6 +42,7 @@ class App:
             wallet_port = probe.getsockname()[1]
         self.data = folder / "data"
         self.log = folder / "app.log"
+        self.port = port
         self.url = f"http://127.0.0.1:{port}"
         self.wallet_url = f"http://127.0.0.1:{wallet_port}"
         ports = (f"--port={port}", f"--wallet-port={wallet_port}")
@@ -47,7 +50,8 @@ class App:
         self.package = ROOT / "examples" / "wallet_app"
         self.key = ""
 
-    def _spawn(self, *options: str) -> None:
+    def spawn(self, *options: str) -> None:
+        """Start the app's process, and don't wait for it."""
         command = [sys.executable, "-m", self.package.name, *self._options, *options]
         settings = environment(EWALLET_KEY=self.key)
         with self.log.open("w") as log:
@@ -57,13 +61,13 @@ class App:
 
     def run(self, *options: str, exit_code: int = 1) -> str:
         """Run an app that must exit by itself, and return its output."""
-        self._spawn(*options)
+        self.spawn(*options)
         assert self.process.wait(COMMAND_S_MAX) == exit_code, self.log.read_text()
         assert "Traceback" not in self.log.read_text()
         return self.log.read_text()
 
     def start(self, *options: str) -> None:
-        self._spawn(*options)
+        self.spawn(*options)
         until(self.log.read_text, lambda text: "app is ready" in text or self.process.poll())
         assert self.process.poll() is None, self.log.read_text()
 
@@ -93,6 +97,16 @@ class App:
 def until_settled(app: App) -> None:
     query = "SELECT * FROM payments WHERE state = 'pending'"
     until(lambda: app.sql("app", query), lambda pending: not pending)
+
+
+def until_sync_point(app: App) -> None:
+    """Wait until a sync point covers all of the app's writes."""
+    query = """
+        SELECT * FROM sync_points
+        WHERE opening >= (SELECT max(number) FROM openings)
+        AND transfer >= (SELECT coalesce(max(number), 0) FROM transfers)
+    """
+    until(lambda: app.sql("app", query), bool)
 
 
 def silence(app: App, provider: str) -> AbstractContextManager[None]:
@@ -130,11 +144,35 @@ def running_app(folder: Path, *options: str) -> Iterator[App]:
     app = App(folder, *options)
     try:
         app.start()
+        assert "Repeat" not in app.log.read_text()  # a first start has nothing to repeat
         yield app
     finally:
         app.process.terminate()
         app.process.wait()
     assert app.process.returncode == 0, app.log.read_text()
+
+
+class Caller:
+    """Someone who has just signed up through the app's API, without a browser."""
+
+    def __init__(self, app: App, origin: str | None = None) -> None:
+        self._app = app
+        self._headers = {"Origin": origin or app.url}
+        self.name = uuid4().hex[:16]
+        self.cookie = ""
+        """The `Set-Cookie` header of her sign-up."""
+        self.post("sign-up", name=self.name, password=PASSWORD, utc_offset="+00:00")
+        query = "SELECT account_id FROM customers WHERE name = ?"
+        self.account_id: str = app.sql("app", query, self.name)[0][0]
+
+    def post(self, route: str, **fields: str) -> Any:
+        """Return the response's JSON. Raise HTTPError if the app rejects the request."""
+        body = json.dumps({"request_id": str(uuid4()), "pretend": "accept", **fields}).encode()
+        headers = self._headers | {"Cookie": self.cookie.partition(";")[0]}
+        request = Request(f"{self._app.url}/api/{route}", body, headers)  # noqa: S310
+        with urlopen(request, timeout=COMMAND_S_MAX) as response:  # noqa: S310
+            self.cookie = response.headers.get("Set-Cookie", self.cookie)
+            return json.load(response)
 
 
 class Customer(Visit):
