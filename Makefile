@@ -76,6 +76,15 @@ $(SITE): requirements/site.txt | $(RUN)
 
 install: $(DEV)         ## only install what the tests need
 
+# These targets prefer the server that `make nats-server` has built. It goes on the PATH, because
+# most of them ignore the caller's EWALLET_* variables.
+NATS_FOLDER := $(CURDIR)/.tools/nats-server
+up demo app million million-all: export PATH := $(NATS_FOLDER):$(PATH)
+
+.PHONY: nats-server
+nats-server:            ## build the official nats-server with Go, for `make up` to use
+	@deploy/build-nats-server.sh "$(NATS_FOLDER)"
+
 up: $(RUN)              ## install and run the whole wallet on this machine, until Ctrl-C
 	$(BIN)/ewallet up
 

@@ -62,6 +62,21 @@ def test_the_newest_supported_python_is_used_if_python3_is_not_supported(
     assert f"{chosen} -m venv {tmp_path}/new" in done.stdout.splitlines()
 
 
+@pytest.mark.parametrize("target", ["up", "demo", "app", "million"])
+def test_a_wallet_that_make_starts_finds_the_built_nats_server_first(
+    tmp_path: Path, target: str
+) -> None:
+    for name in ("built/nats-server", "other/nats-server", "bin/ewallet", "bin/python"):
+        program = tmp_path / name
+        program.parent.mkdir(exist_ok=True)
+        program.write_text("#!/bin/sh\ncommand -v nats-server\n")
+        program.chmod(0o755)
+    folders = (f"NATS_FOLDER={tmp_path}/built", f"BIN={tmp_path}/bin")
+    installed = (f"--old-file=.venv/{name}" for name in (".installed", ".installed-arrow"))
+    done = make(target, *folders, *installed, PATH=f"{tmp_path}/other:{os.environ['PATH']}")
+    assert done.stdout.splitlines()[-1] == f"{tmp_path}/built/nats-server"
+
+
 def test_help_describes_every_target() -> None:
     described = {line.split()[0] for line in make("help").stdout.splitlines()}
     targets = re.findall(r"^([a-z][a-z0-9-]*):", (ROOT / "Makefile").read_text(), re.MULTILINE)

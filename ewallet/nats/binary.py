@@ -94,8 +94,10 @@ def durability_warning(version: ServerVersion) -> str | None:
     return (
         f"nats-server {version} acknowledges writes to a new file without syncing its folder. On"
         " file systems other than ext4, XFS and Btrfs, a power cut may lose the latest payments."
-        f" Install an official nats-server {_DURABLE_VERSION_MIN} or newer, and name it with"
-        " EWALLET_NATS_SERVER."
+        f" Use an official nats-server {_DURABLE_VERSION_MIN} or newer. In a clone,"
+        " `make nats-server` builds one, which `make up` then uses. Or download one from"
+        " https://github.com/nats-io/nats-server/releases. Outside make, set EWALLET_NATS_SERVER"
+        " to the binary's path."
     )
 
 
