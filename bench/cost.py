@@ -6,6 +6,8 @@ on the in-memory broker. Cachegrind counts the instructions, as it does for SQLi
 
 The count leaves out the kernel, NATS and its client, garbage collection, cache misses and wake-ups.
 It depends on the build of Python, so compare only counts of the same build.
+
+Exits with 1 if a count is more than 2 % above the baseline, or if the baseline doesn't apply.
 """
 
 import argparse
@@ -17,7 +19,7 @@ import platform
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from multiprocessing import get_context
 from pathlib import Path
 from random import Random
@@ -32,6 +34,7 @@ from tests.proxy.http.workloads import ACCOUNTS, CountingNetwork, Workload, serv
 
 BASELINE: Final = Path(__file__).with_name("cost-baseline.json")
 PYTHON: Final = f"Python {sys.version} on {platform.machine()}"
+GROWTH_PERCENT_MAX: Final = 2
 
 _COUNTS_FOLDER: Final = "BENCH_CACHEGRIND_FOLDER"
 """The variable that tells a process under Cachegrind where the counts are written."""
@@ -78,13 +81,17 @@ def main() -> int:
     arguments = parser.parse_args()
     if unknown := set(arguments.workloads) - set(LOADS):
         parser.error(f"there is no workload {min(unknown)}")
+    baseline = json.loads(BASELINE.read_text())
+    if baseline["python"] != PYTHON and not arguments.record:
+        print(
+            f"The baseline was recorded with {baseline['python']}, and doesn't apply to {PYTHON}."
+            " Use that build, or run `make cost OPTIONS=--record` on the code before your change."
+        )
+        return 1
     if _COUNTS_FOLDER not in os.environ:
         return _run_under_cachegrind()
 
-    baseline = json.loads(BASELINE.read_text())
     print(f"Instructions per request. The baseline is from commit {baseline['commit']}.")
-    if baseline["python"] != PYTHON:
-        print(f"It was recorded with {baseline['python']}, and doesn't apply to this build.")
     print(_ROW.format("workload", "partitions", "instructions", "baseline", "change"), flush=True)
     counts = {}
     for partitions in arguments.partitions:
@@ -98,7 +105,21 @@ def main() -> int:
             print(_ROW.format(name, partitions, f"{count:,}", *comparison), flush=True)
     if arguments.record:
         _record(counts)
+        return 0
+    if failed := over_budget(counts, baseline["counts"]):
+        print(f"More than {GROWTH_PERCENT_MAX} % above the baseline, or not in it:", *failed)
+        return 1
+    print(f"No count is more than {GROWTH_PERCENT_MAX} % above the baseline.")
     return 0
+
+
+def over_budget(counts: Mapping[str, int], baseline: Mapping[str, int]) -> list[str]:
+    """Return the names of the counts that have grown too much, or that the baseline lacks."""
+    return [
+        name
+        for name, count in counts.items()
+        if 100 * count > (100 + GROWTH_PERCENT_MAX) * baseline.get(name, 0)
+    ]
 
 
 def _run_under_cachegrind() -> int:
