@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from contracts.versions import RELEASE
+from tests.e2e import bounds
 from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
@@ -160,3 +161,4 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     cluster.await_ready()
     cluster.verify_backup()  # both releases have written it, in turns
     assert cluster.left_to_do() == []
+    assert bounds.exceeded(books.costs[1:], bounds.COMPOSE_UPGRADE) == []

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.e2e import bounds
 from tests.e2e.availability.schedule import ScheduledBank
 from tests.e2e.clients.costs import terminal
 from tests.e2e.logs import is_unexplained
@@ -16,10 +17,20 @@ from tests.k8s.cluster import Cluster
 _CLIENTS = pytest.StashKey[list[Clients]]()
 
 
+@pytest.fixture(scope="session")
+def all_clients(pytestconfig: pytest.Config) -> Iterator[list[Clients]]:
+    """Check the bad seconds after the last test, so that an exceeded bound stops no other trial."""
+    everyone = pytestconfig.stash.setdefault(_CLIENTS, [])
+    yield everyone
+    costs = [each for clients in everyone for each in clients.bank.costs if each[0] != "nothing"]
+    excessive = bounds.exceeded(costs, bounds.KUBERNETES)
+    assert not excessive, "\n".join(excessive)
+
+
 @pytest.fixture(scope="module")
-def clients(cluster: Cluster, pytestconfig: pytest.Config) -> Clients:
+def clients(cluster: Cluster, all_clients: list[Clients]) -> Clients:
     clients = Clients(cluster, ScheduledBank(cluster.url, pause_s=PAUSE_S, rate=RATE))
-    pytestconfig.stash.setdefault(_CLIENTS, []).append(clients)
+    all_clients.append(clients)
     return clients
 
 

@@ -4,7 +4,8 @@ Each fault hits the host whose NATS server leads everything, and whose writer le
 A second is bad if a request that was due in it got no definite response within 1 s, retries
 included. The host's return counts too. The run fails if a balance was stale, if the books are
 not exact, if a watchdog took out a server without cause, if a writer replayed without cause, or if
-`/quorumz` kept passing while nothing could commit.
+`/quorumz` kept passing while nothing could commit. With one partition and faults of the default
+length, it also fails if a trial has more bad seconds than tests/e2e/bounds.py allows.
 
 With --stale-reads it provokes stale reads instead, and counts them. That also needs strace.
 With --liveness it leaves one host down after random faults, and expects the others to serve.
@@ -32,6 +33,7 @@ from typing import Final
 import aiohttp
 
 from contracts.subjects import journal_stream
+from tests.e2e import bounds
 from tests.e2e.availability.host_faults import (
     BATCH_ACCOUNTS,
     CONNECTIONS,
@@ -235,6 +237,17 @@ def table(trials: dict[str, list[Trial]]) -> Iterator[str]:
         )
 
 
+def check_bad_seconds(trials: dict[str, list[Trial]]) -> None:
+    """Assert that no trial of a usual fault exceeded its bound."""
+    excessive = [
+        f"{fault}: {trial.bad_seconds} bad seconds, but at most {allowed} are allowed"
+        for fault, allowed in bounds.AVAILABILITY.items()
+        for trial in trials.get(fault, [])
+        if trial.bad_seconds > allowed
+    ]
+    assert not excessive, "\n".join(excessive)
+
+
 async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
     """Run all trials, round by round. The report is rewritten after each."""
     await open_accounts(hosts.url, [*ACCOUNTS, *TRADERS, *BATCH_ACCOUNTS], "1000.00")
@@ -259,6 +272,8 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
     for fault, done in trials.items():
         for trial in done:
             trial.check(fault)
+    if hosts.partition_count == 1 and arguments.seconds == bounds.FAULT_S:
+        check_bad_seconds(trials)
     print(f"The books are exact, and no balance was stale. The table is in {arguments.report}.")
 
 
@@ -268,7 +283,7 @@ def main() -> None:
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=usual)
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--partitions", type=int, default=1)
-    parser.add_argument("--seconds", type=float, default=30, help="how long a fault is held")
+    parser.add_argument("--seconds", type=float, default=bounds.FAULT_S, help="of each fault")
     parser.add_argument("--report", type=Path, default=Path("availability-report.md"))
     parser.add_argument("--stale-reads", nargs="*", choices=CASES, help="by default, all cases")
     parser.add_argument("--reads", type=int, default=2_000, help="per round of the slow flush")

@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from random import Random
+from statistics import median
 from typing import Final, NamedTuple
 
 import aiohttp
 
 from tests.e2e.availability.hosts import HOSTS, Hosts, services_on
 from tests.e2e.availability.schedule import ScheduledBank
+from tests.e2e.bounds import LIVENESS_MEDIAN_S
 from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.load import connected, loaded
 from tests.e2e.logs import keep_logs
@@ -31,6 +33,8 @@ _BETWEEN_MOVES_S: Final = (0.0, 6.0)
 _PAYMENTS: Final = 12
 """Enough random payments to involve each of four partitions."""
 _SCRIPTED_HOST: Final = 1
+_MEDIAN_ROUNDS_MIN: Final = 10
+"""With fewer rounds, a few slow elections could decide the median."""
 
 
 @contextmanager
@@ -168,6 +172,7 @@ async def check_liveness(hosts: Hosts, seeds: range, report: Path) -> None:
     await open_accounts(hosts.url, ACCOUNTS, "1000.00")
     books = ScheduledBank(hosts.url)
     failed = []
+    recoveries_s = []
     async with connected() as session:
         for seed in seeds:
             recovery_s = None
@@ -177,6 +182,8 @@ async def check_liveness(hosts: Hosts, seeds: range, report: Path) -> None:
                 if recovery_s is None or recovery_s > RECOVERY_S_MAX:
                     failed.append(seed)
                     keep_logs(hosts, books, f"seed {seed}", report)
+            if recovery_s is not None:
+                recoveries_s.append(recovery_s)
             outcome = "STUCK" if recovery_s is None else f"served after {recovery_s:.1f} s"
             print(f"seed {seed}: {', '.join(map(str, moves_of(seed)))}: {outcome}", flush=True)
         assert not failed, f"These seeds took over {RECOVERY_S_MAX:.0f} s: {failed}"
@@ -191,3 +198,7 @@ async def check_liveness(hosts: Hosts, seeds: range, report: Path) -> None:
     hosts.check_no_hidden_failure()
     hosts.verify()
     print(f"Rounds: {len(seeds)}. None of {len(reads)} reads was stale, and the books are exact.")
+    if len(recoveries_s) >= _MEDIAN_ROUNDS_MIN:
+        median_s = median(recoveries_s)
+        print(f"The median wait was {median_s:.1f} s, and the longest {max(recoveries_s):.1f} s.")
+        assert median_s <= LIVENESS_MEDIAN_S, f"The median may be {LIVENESS_MEDIAN_S} s at most."

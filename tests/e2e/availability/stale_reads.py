@@ -21,6 +21,7 @@ from contracts.subjects import journal_stream
 from ewallet.nats.configuration import ROUTE_PORT
 from ewallet_client import AsyncWalletClient
 from infra.broker.nats.monitoring import WATCHDOG_PORT
+from tests.e2e import bounds
 from tests.e2e.availability.hosts import Hosts, services_on
 from tests.e2e.clients.load import connected
 from tests.e2e.cluster import NATS
@@ -300,8 +301,13 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
 
 
 async def count_stale_reads(hosts: Hosts, cases: list[str], rounds: int, reads: int) -> None:
-    """Run `rounds` of each case, and fail if a read was stale. A slow flush lasts for `reads`."""
+    """Run `rounds` of each case, and fail if a read was stale. A slow flush lasts for `reads`.
+
+    A run of all cases also fails if too many reads got no balance.
+    """
     stale_rounds = Counter[str]()
+    completed_count = 0
+    failed_count = 0
     async with (
         connected() as session,
         AsyncWalletClient(hosts.proxy_url(2), timeout_s=RUN_S_MAX) as client,
@@ -319,8 +325,17 @@ async def count_stale_reads(hosts: Hosts, cases: list[str], rounds: int, reads: 
                 async with asyncio.timeout(2 * RUN_S_MAX):
                     if not await _run_round(case, probe, reads):
                         stale_rounds[case] += 1
+                completed_count += probe.completed.total()
+                failed_count += probe.failed.total()
         for watcher in watchers:
             watcher.cancel()
     hosts.check_no_hidden_failure()
     assert not stale_rounds, f"rounds with stale reads: {dict(stale_rounds)}"
-    print("No read was stale.")
+    read_count = completed_count + failed_count
+    failed_percent = 100 * failed_count / read_count
+    print(f"No read was stale. Of {read_count}, {failed_count} failed: {failed_percent:.1f} %.")
+    if set(cases) == CASES.keys():  # one case alone has another share of failures
+        allowed_percent = bounds.FAILED_READS_PERCENT
+        if hosts.partition_count == 1:
+            allowed_percent = bounds.FAILED_READS_PERCENT_ONE_PARTITION
+        assert failed_percent <= allowed_percent, f"At most {allowed_percent} % may fail."

@@ -5,6 +5,7 @@ lag. During each fault, further clients use all commit protocols, abandon transf
 holds; their responses must fit one order. At the end, the books must be exact, the servers'
 journals identical, a rebuilt read model must agree, and the cluster and its backup must verify.
 Some faults begin while another host is down, and the wallet must recover without that host.
+With the default load and faults, the bad seconds must stay within tests/e2e/bounds.py.
 A failed step is reported at once and fails the run, but the run continues.
 
 `--faults control` adds the same clients, but no fault. It fails if that load stalls the wallet.
@@ -34,8 +35,9 @@ from typing import Final
 
 import aiohttp
 
+from tests.e2e import bounds
 from tests.e2e.availability.host_faults import FAULTS as HOST_FAULTS
-from tests.e2e.availability.host_faults import ON_REQUEST
+from tests.e2e.availability.host_faults import ON_REQUEST, WITHOUT_QUORUM
 from tests.e2e.availability.hosts import HOSTS, new_disk
 from tests.e2e.availability.schedule import AFTER_S
 from tests.e2e.chaos.backed_up import BackedUpHosts
@@ -46,7 +48,7 @@ from tests.e2e.chaos.machine import (
     watch_machine,
 )
 from tests.e2e.chaos.mix import Mix
-from tests.e2e.chaos.report import Episode, Sample, fault_table, memory_table
+from tests.e2e.chaos.report import Episode, Sample, exceeded_bounds, fault_table, memory_table
 from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.costs import terminal
 from tests.e2e.clients.load import Load, PacedBank, connected, loaded
@@ -82,8 +84,11 @@ MAY_OVERLAP: Final = frozenset(
     }
 )
 """Every other injection of these begins while another host is down. The rest need all hosts."""
+MAY_STOP_WALLET: Final = WITHOUT_QUORUM | {"packet-loss", "slow-disk", "starve-nats", "random-pair"}
+"""With four partitions, every second of these may be bad, even if no other host is down."""
 FIRST_FAULT: Final = "kill-nats"
 """Every run begins with the hardest overlap: the quorum is lost, and must form without a host."""
+MINUTES: Final = 60
 SAMPLE_S: Final = 10.0
 CHECK_S_MAX: Final = 1_200.0
 """Hang guard."""
@@ -187,7 +192,7 @@ class Run:
         await asyncio.sleep(ends_s - self._now_s)
 
     async def _run_episode(self, fault: str) -> None:
-        episode = Episode(fault, self._now_s)
+        episode = Episode(fault, self._now_s, may_stop_wallet=fault in MAY_STOP_WALLET)
         self._episodes.append(episode)
         failure_count = len(self.failures)
         with self._step(fault):
@@ -225,6 +230,7 @@ class Run:
             if fault in MAY_OVERLAP and next(self._overlaps):
                 other = self._rng.choice([each for each in HOSTS if each != host])
                 episode.fault += f", while host {other} is down"
+                episode.may_stop_wallet = True
                 self._say(f"host {other} loses power")
                 await asyncio.to_thread(outage.enter_context, self._hosts.powered_off(other))
                 await load.settle()
@@ -313,6 +319,8 @@ class Run:
         }
         if self._is_control:
             checks["no stall without a fault"] = self._check_control
+        elif self._has_bounds():
+            checks["bad seconds within their bounds"] = self._check_bad_seconds
         await self._keep_logs()
         for name, check in checks.items():
             with self._step(name):
@@ -324,6 +332,19 @@ class Run:
 
     async def _check_responses(self) -> None:
         assert not self._mix.wrong, "\n".join(self._mix.wrong[:20])
+
+    def _has_bounds(self) -> bool:
+        """Return whether this run is no harder than the one from which the bounds are derived."""
+        arguments = self._arguments
+        return bool(
+            arguments.rate <= bounds.SOAK_RATE
+            and arguments.seconds <= bounds.FAULT_S
+            and arguments.minutes <= MINUTES
+        )
+
+    async def _check_bad_seconds(self) -> None:
+        excessive = list(exceeded_bounds(self._episodes, self._mix.bad_seconds))
+        assert not excessive, "\n".join(excessive)
 
     async def _check_control(self) -> None:
         assert len(self._mix.bad_seconds) <= CONTROL_BAD_SECONDS_MAX, (
@@ -382,10 +403,10 @@ async def soak(hosts: BackedUpHosts, arguments: argparse.Namespace) -> bool:
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     add = parser.add_argument
-    add("--minutes", type=float, default=60)
-    add("--rate", type=int, default=20, help="requests of the mix per second")
+    add("--minutes", type=float, default=MINUTES)
+    add("--rate", type=int, default=bounds.SOAK_RATE, help="requests of the mix per second")
     add("--every", type=float, default=300, help="seconds from one fault to the next")
-    add("--seconds", type=float, default=30, help="how long a fault is held")
+    add("--seconds", type=float, default=bounds.FAULT_S, help="how long a fault is held")
     add("--faults", nargs="+", choices=(CONTROL, *FAULTS), default=FAULTS)
     add("--seed", type=int, default=secrets.randbelow(10**6))
     add("--snapshot-events", type=int, default=4_000, help="far below the wallet's default")

@@ -1,11 +1,12 @@
 """What a run has seen, and its tables. Times are seconds since the mix began."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from statistics import fmean, median
 from typing import NamedTuple
 
+from tests.e2e import bounds
 from tests.e2e.chaos.backed_up import Process
 from tests.e2e.chaos.machine import MachineState
 
@@ -24,10 +25,30 @@ class Episode:
     fault: str
     began_s: float
     ended_s: float = float("inf")
+    may_stop_wallet: bool = False
+    """Whether every second may be bad for as long as the fault lasts."""
 
     def covers(self, at_s: float) -> bool:
         """A request that was due in the second before may still have been in flight."""
         return int(self.began_s) - 1 <= at_s <= self.ended_s
+
+
+def _episode_at(episodes: list[Episode], at_s: float) -> Episode | None:
+    return next((each for each in reversed(episodes) if each.covers(at_s)), None)
+
+
+def exceeded_bounds(episodes: list[Episode], bad_seconds: Collection[int]) -> Iterator[str]:
+    """Describe each fault with too many bad seconds, and likewise the time between the faults."""
+    for episode in [*episodes, None]:
+        if episode is None:
+            name, allowed = "outside faults", bounds.SOAK_BETWEEN_FAULTS
+        elif episode.may_stop_wallet:
+            name, allowed = episode.fault, bounds.SOAK_OUTAGE
+        else:
+            name, allowed = episode.fault, bounds.SOAK_FAULT
+        count = sum(_episode_at(episodes, second) is episode for second in bad_seconds)
+        if count > allowed:
+            yield f"{name}: {count} bad seconds, but at most {allowed} are allowed"
 
 
 def fault_table(
@@ -39,7 +60,7 @@ def fault_table(
     """Yield the lines of a Markdown table of the faults, and of the time outside them."""
 
     def owner(at_s: float) -> Episode | None:
-        return next((each for each in reversed(episodes) if each.covers(at_s)), None)
+        return _episode_at(episodes, at_s)
 
     yield "| fault | at | bad seconds | longest bad wait | backup lag, median | peak | idle CPU |"
     yield "|---|---:|---:|---:|---:|---:|---:|"
