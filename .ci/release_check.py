@@ -1,13 +1,15 @@
 """Run the long checks of a release, and write their results to docs/release-checks.md.
 
-Without arguments, run every check that is due: see "Making a release" in CONTRIBUTING.md. A second
-run resumes the first, in any clone. Named checks run even if they are not due. A failure doesn't
-stop the others. Its output and the services' logs are kept in a folder of their own.
+Without arguments, run every check that is due: see docs/contributing/releases.md. A second run
+resumes the first, in any clone. Named checks run even if they are not due. A failure doesn't stop
+the others. Its output and the services' logs are kept in a folder of their own.
+
 Exits with 0 if every selected check has passed, and with 1 if not. If a prerequisite of one is
 missing, runs none, and exits with 2.
 """
 
 import argparse
+import fcntl
 import os
 import shlex
 import shutil
@@ -16,9 +18,13 @@ import sys
 import textwrap
 import time
 import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
+
+import psutil
 
 # With PYTHONPATH, the previous release that some checks run would import this one's code.
 sys.path.insert(0, str(Path(__file__).parents[1]))
@@ -26,7 +32,6 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from tests.k8s.prerequisites import kubernetes
 from tests.support import prerequisites
 from tests.support.prerequisites import Prerequisite, fetched, installed
-from tests.support.previous_release import PREVIOUS_COMMIT
 
 PAGE: Final = Path("docs/release-checks.md")
 VERSION: Final = tomllib.loads(Path("pyproject.toml").read_text())["project"]["version"]
@@ -39,7 +44,7 @@ _PASSED: Final = "passed"
 _FAILED: Final = "**failed**"
 _UNFINISHED: Final = "**unfinished**"
 _OUTDATED: Final = "**outdated**"
-"""It passed, but its subject has changed since."""
+"""It passed, but code that it covers has changed since."""
 _NOT_RUN: Final = "not run: "
 """The beginning of an outcome, which the reason follows."""
 _DUE: Final = f"{_NOT_RUN}**still due**"
@@ -56,28 +61,63 @@ class Result(NamedTuple):
 
 
 class Check(NamedTuple):
-    """A command, what it needs, and when it runs. By default, it runs for every release."""
+    """A command, what it needs, and when it runs. By default, it must pass on the released code."""
 
     command: str
     needs: tuple[Prerequisite, ...] = ()
-    subject: tuple[str, ...] = ()
-    """Git pathspecs. If there are any, `command` runs only after they change."""
-    short_command: str = ""
-    """Runs instead if the subject is unchanged."""
+    also_covers: tuple[str, ...] = ()
+    """Git pathspecs of the code that it covers besides `_SHARED_CODE`."""
+    runs_alone: bool = False
+    """It counts bad seconds or measures time, so other work on the machine would falsify it."""
+    may_predate_freeze: bool = False
+    """Its pass is never outdated."""
+    follows_up: tuple[str, ...] = ()
+    """Names of checks that may predate the freeze. It runs only if one passed on older code."""
     after_failed: str = ""
     """The name of an earlier check. This one runs only if that fails."""
 
 
+class Machine(NamedTuple):
+    """How a check that runs alone gets the machine to itself."""
+
+    lock: Path = Path("/tmp/ewallet-release-check.lock")  # noqa: S108  # for all clones and users
+    busy_cores_max: float = 0.75
+    """Less than one busy process, which leaves room for an idle Docker engine and Kubernetes."""
+    sample_s: float = 10.0
+    samples_max: int = 60
+    """If the machine is busy in this many samples in a row, the check is left out."""
+
+
 # --- the checks ---
+
+_DOCUMENTS: Final = (":!*.md", ":!docs/images")
+"""No check covers these, because the results and the benchmarks are published after the freeze."""
+_SHARED_CODE: Final = (
+    ".",
+    ":!.ci",
+    ":!.github",
+    ":!Makefile",
+    ":!bench",
+    ":!clients/typescript",
+    ":!deploy/alerts.yml",
+    ":!deploy/grafana",
+    ":!deploy/helm",
+    ":!docs",
+    ":!examples",
+    ":!simulation",
+    ":!tests",
+)
+"""What every check covers: the server, the Python client, their dependencies and their images. It
+is written as a list of exceptions, so that a new folder is covered until someone says otherwise."""
 
 _FIRST_SEED: Final = int(VERSION.replace(".", "")) * 10_000
 """Each release gets fresh seeds."""
 _SEEDS_PER_CHECK: Final = 250
+_LONG_RUN: Final = ("seeds-1", "seeds-2", "seeds-3", "seeds-4")
 """A check can't resume, and 1,000 seeds take hours, so they run as four checks."""
 
 _NODE: Final = (fetched("node"), fetched("npm"))
 _S3: Final = fetched("weed")
-_WRK: Final = installed("wrk", "wrk")
 _CURL: Final = installed("curl", "curl")
 _FIREWALL: Final = (
     prerequisites.root,
@@ -92,59 +132,18 @@ _HOSTS: Final = (
     installed("mkfs.ext4", "e2fsprogs"),
 )
 _DELAY: Final = (prerequisites.packet_delay, installed("sysctl", "procps"))
-_PHASES: Final = {
-    "nightly": (_CURL, prerequisites.previous_release),
-    "browser": (prerequisites.chromium, fetched("nginx")),
-    "s3": (_S3,),
-    "nginx": (fetched("nginx"),),
-    "chart": (fetched("helm"),),
-    "monitoring": (fetched("prometheus"), fetched("promtool")),
-    "go-java": (fetched("go"), fetched("java"), fetched("mvn")),
-    "packages": (*_NODE, _CURL, fetched("helm"), fetched("actionlint")),
-    "container": (
-        prerequisites.phase_images,
-        _S3,
-        _CURL,
-        installed("openssl", "openssl"),
-        installed("systemd-analyze", "systemd"),
-    ),
-    "cluster": (prerequisites.phase_images, _S3, _CURL, prerequisites.previous_release),
-}
-"""The phases of `.ci/run` beyond the gate, with what they need."""
+_CLUSTER_TESTS: Final = ("tests/e2e",)
 
-_NATS_SERVER: Final = ("Dockerfile", "ewallet/nats", "ewallet/watchdog")
-"""Its release, its settings and its supervision."""
-_FAILOVER: Final = (
-    *_NATS_SERVER,
-    "infra/broker/nats",
-    "infra/runtime/connection.py",
-    "writer/core/fencing.py",
-    "writer/leadership",
-    "writer/service/leader.py",
-    "writer/service/partition_writer.py",
-    "writer/service/standby.py",
-)
-_READS: Final = (
-    "infra/broker/committed_end.py",
-    "proxy/gateway/readers.py",
-    "reader/queries/read_index.py",
-    "writer/service/read_lease.py",
-)
-_COMMITS: Final = ("infra/broker/nats", "writer/service/group_commit.py")
-_BATCHES: Final = (
-    *_COMMITS,
-    "contracts/messages",
-    "contracts/slot_map.py",
-    "proxy/gateway/batches",
-    "proxy/requests",
-    "reader/core",
-    "reader/service",
-    "writer/core",
-    "writer/service",
-)
-_STORAGE: Final = ("ewallet/backup", "infra/backup", "infra/storage")
+
+def _seeds(part: int) -> Check:
+    first = _FIRST_SEED + part * _SEEDS_PER_CHECK
+    command = f"make sim SEEDS={_SEEDS_PER_CHECK} SEED_START={first}"
+    return Check(command, also_covers=("simulation",))
+
 
 CHECKS: Final = {
+    **{name: _seeds(part)._replace(may_predate_freeze=True) for part, name in enumerate(_LONG_RUN)},
+    "seeds-final": _seeds(len(_LONG_RUN))._replace(follows_up=_LONG_RUN),
     "gate": Check(
         ".ci/run",
         (
@@ -155,12 +154,50 @@ CHECKS: Final = {
             prerequisites.phase_images,
             prerequisites.postgresql,
         ),
+        also_covers=(".",),
     ),
-    **{phase: Check(f".ci/run {phase}", needs) for phase, needs in _PHASES.items()},
-    **{
-        f"seeds-{number}": Check(f"make sim SEEDS={_SEEDS_PER_CHECK} SEED_START={first}")
-        for number, first in enumerate(range(_FIRST_SEED, _FIRST_SEED + 1000, _SEEDS_PER_CHECK), 1)
-    },
+    "cost": Check(
+        "make cost", (fetched("valgrind"),), also_covers=("bench/cost*", "tests/proxy/http")
+    ),
+    "nightly": Check(
+        ".ci/run nightly",
+        (_CURL, prerequisites.previous_release),
+        also_covers=("bench", "examples", "simulation", "tests"),
+    ),
+    "browser": Check(
+        ".ci/run browser",
+        (prerequisites.chromium, fetched("nginx")),
+        also_covers=("clients/typescript", "examples/wallet_app", "tests/browser"),
+    ),
+    "s3": Check(".ci/run s3", (_S3,), also_covers=("tests/s3",)),
+    "nginx": Check(".ci/run nginx", (fetched("nginx"),), also_covers=("tests/nginx",)),
+    "chart": Check(".ci/run chart", (fetched("helm"),), also_covers=("deploy", "tests/k8s")),
+    "monitoring": Check(
+        ".ci/run monitoring",
+        (fetched("prometheus"), fetched("promtool")),
+        also_covers=("deploy/alerts.yml", "deploy/grafana", "tests/monitoring"),
+    ),
+    "go-java": Check(
+        ".ci/run go-java",
+        (fetched("go"), fetched("java"), fetched("mvn")),
+        also_covers=("examples/go", "examples/java", "tests/go_java"),
+    ),
+    "packages": Check(
+        ".ci/run packages",
+        (*_NODE, _CURL, fetched("helm"), fetched("actionlint")),
+        also_covers=(".",),
+    ),
+    "container": Check(
+        ".ci/run container",
+        (
+            prerequisites.phase_images,
+            _S3,
+            _CURL,
+            installed("openssl", "openssl"),
+            installed("systemd-analyze", "systemd"),
+        ),
+        also_covers=("tests/container",),
+    ),
     "disk-faults": Check(
         "make disk-faults",
         (
@@ -172,93 +209,52 @@ CHECKS: Final = {
             installed("mkfs.xfs", "xfsprogs"),
             installed("mkfs.btrfs", "btrfs-progs"),
         ),
+        also_covers=("tests/disks",),
+    ),
+    "churn": Check("make churn", also_covers=("tests/churn",)),
+    "cluster": Check(
+        ".ci/run cluster",
+        (prerequisites.phase_images, _S3, _CURL, prerequisites.previous_release),
+        also_covers=_CLUSTER_TESTS,
+        runs_alone=True,
     ),
     "availability": Check(
         'make availability OPTIONS="--trials 1"',
         _HOSTS,
-        subject=(*_FAILOVER, "deploy/entry.cfg", "docker-compose.yml", "proxy/gateway/outages.py"),
+        also_covers=_CLUSTER_TESTS,
+        runs_alone=True,
     ),
     "liveness": Check(
         'make liveness OPTIONS="--delay-ms 2"',
         (*_HOSTS, *_DELAY),
-        subject=(*_FAILOVER, *_READS),
-        short_command='make liveness OPTIONS="--delay-ms 2 --liveness 10"',
+        also_covers=_CLUSTER_TESTS,
+        runs_alone=True,
     ),
     "stale-reads": Check(
         'make stale-reads OPTIONS="--delay-ms 2"',
         (*_HOSTS, *_DELAY, installed("strace", "strace")),
-        subject=(*_FAILOVER, *_READS),
-        short_command='make stale-reads OPTIONS="--delay-ms 2 --trials 3"',
+        also_covers=_CLUSTER_TESTS,
+        runs_alone=True,
     ),
-    "soak": Check("make chaos", (*_HOSTS, _S3)),
+    "soak": Check("make chaos", (*_HOSTS, _S3), also_covers=_CLUSTER_TESTS, runs_alone=True),
     "soak-control": Check(
         'make chaos OPTIONS="--minutes 15 --every 100 --seconds 80 --faults control"',
         (*_HOSTS, _S3),
+        also_covers=_CLUSTER_TESTS,
+        runs_alone=True,
         after_failed="soak",
-    ),
-    "churn": Check(
-        "make churn",
-        subject=(
-            "infra/runtime/process.py",
-            "proxy/access",
-            "proxy/http",
-            "proxy/live",
-            "requirements/base.txt",  # aiohttp and uvloop hold most of a connection's state
-            ":!proxy/http/endpoints",
-        ),
     ),
     "kubernetes": Check(
         "make k8s",
         (prerequisites.images, prerequisites.previous_release, _S3, fetched("helm"), kubernetes),
-        subject=(
-            *_NATS_SERVER,
-            "infra/runtime/cluster_version.py",
-            "deploy/helm",
-            ":!deploy/helm/ewallet/Chart.yaml",  # every release changes its version
-        ),
-    ),
-    "cost": Check("make cost", (fetched("valgrind"),)),
-    "bench": Check("make bench", (_WRK, prerequisites.postgresql)),
-    "cluster-cost": Check(
-        "make cluster-cost",
-        (
-            *_FIREWALL,
-            *_DELAY,
-            _WRK,
-            installed("ip", "iproute2"),
-            prerequisites.perf,
-            prerequisites.previous_release,
-        ),
-        subject=(*_NATS_SERVER, *_COMMITS, *_READS, "bench/cluster.py", "bench/zones.py"),
-    ),
-    "scale": Check(
-        "make scale", (_WRK, prerequisites.cpu_quotas), subject=(*_BATCHES, "bench/scale.py")
-    ),
-    "aged": Check(
-        "make aged",
-        (prerequisites.disk_space,),
-        subject=(
-            *_STORAGE,
-            "ewallet/audit",
-            "ewallet/history",
-            "ewallet/restore",
-            "infra/recovery",
-            "reader",
-            "writer/core/snapshot.py",
-            "writer/service/snapshots.py",
-            "bench/history.py",
-            "bench/recovery.py",
-        ),
-    ),
-    "million": Check(
-        "make million-all",
-        (prerequisites.room_for_the_million,),
-        subject=(*_BATCHES, *_STORAGE, "bench/million", "bench/reports/million.py"),
+        also_covers=("deploy/helm", "tests/k8s", *_CLUSTER_TESTS),
+        runs_alone=True,
     ),
     "group": Check(
         "make group",
         (prerequisites.disk_space,),
-        subject=(*_BATCHES, *_STORAGE, "bench/group", "bench/reports/group.py"),
+        also_covers=("bench/group", "bench/reports/group.py"),
+        runs_alone=True,
     ),
 }
 
@@ -266,30 +262,35 @@ CHECKS: Final = {
 # --- selecting and running them ---
 
 
-def main(arguments: list[str], checks: dict[str, Check], previous: str) -> int:
-    """Run the selected checks, and return the exit status. `previous` is a release's commit."""
+def main(arguments: list[str], checks: dict[str, Check], machine: Machine) -> int:
+    """Run the selected checks, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("checks", nargs="*", help=f"any of {', '.join(checks)}")
     parser.add_argument("--dry-run", action="store_true", help="stop after the prerequisites")
     options = parser.parse_args(arguments)
     if unknown := set(options.checks) - set(checks):
         parser.error(f"there is no check {min(unknown)}")
-    results = _results(checks, previous)
+    results = _results(checks)
     names = options.checks or [name for name in checks if _is_due(results[name])]
     for name, check in checks.items():
-        plan = f"to run: {_command(check, previous)}" if name in names else results[name].outcome
+        plan = f"to run: {check.command}" if name in names else results[name].outcome
         print(f"{name:13} {plan.replace('*', '')}")
     if not _has_prerequisites({name: checks[name] for name in names}):
         return 2
     if options.dry_run:
         return 0
     failed: set[str] = set()
+    was_busy = False
     for name, check in checks.items():
-        if name in names or check.after_failed in failed:
-            outcome = _run(name, checks, previous)
-            if outcome != _PASSED:
+        if name not in names and check.after_failed not in failed:
+            continue
+        with _turn(machine, is_exclusive=check.runs_alone):
+            if check.runs_alone and not _becomes_idle(machine):
+                print(f"{name}: not started. Stop the other programs, and run this again.")
+                was_busy = True
+            elif _run(name, checks) != _PASSED:
                 failed.add(name)
-    return 1 if failed else 0
+    return 1 if failed or was_busy else 0
 
 
 def _is_due(result: Result) -> bool:
@@ -300,18 +301,40 @@ def _is_exempt(result: Result) -> bool:
     return result.outcome.startswith(_NOT_RUN) and result.outcome != _DUE
 
 
-def _command(check: Check, previous: str) -> str:
-    if check.short_command and not _has_changed(check.subject, previous):
-        return check.short_command
-    return check.command
+def _has_changed(check: Check, commit: str) -> bool:
+    """Compare the code that a check covers with a commit. An unknown or "modified" one differs."""
+    for paths in filter(None, (_SHARED_CODE, check.also_covers)):
+        command = ["git", "diff", "--quiet", commit, "--", *paths, *_DOCUMENTS]
+        if subprocess.run(command, capture_output=True, check=False).returncode != 0:
+            return True
+    return False
 
 
-def _has_changed(subject: tuple[str, ...], commit: str) -> bool:
-    """Compare the working tree with a commit. One that is unknown or "modified" differs."""
-    if not subject:
-        return False
-    command = ["git", "diff", "--quiet", commit, "--", *subject]
-    return subprocess.run(command, capture_output=True, check=False).returncode != 0
+@contextmanager
+def _turn(machine: Machine, *, is_exclusive: bool) -> Iterator[None]:
+    """Wait until a check may run. Runs in several clones share the machine through a lock."""
+    if not machine.lock.exists():
+        machine.lock.touch()
+    mode = fcntl.LOCK_EX if is_exclusive else fcntl.LOCK_SH
+    with machine.lock.open() as lock:
+        try:
+            fcntl.flock(lock, mode | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print("Waiting for another `make release-check` on this machine.", flush=True)
+            fcntl.flock(lock, mode)
+        yield
+
+
+def _becomes_idle(machine: Machine) -> bool:
+    """Wait until the machine is idle, and return False if it stays busy."""
+    for _ in range(machine.samples_max):
+        busy_cores = sum(psutil.cpu_percent(machine.sample_s, percpu=True)) / 100
+        if busy_cores <= machine.busy_cores_max:
+            return True
+        print(
+            f"Waiting for an idle machine: other programs use {busy_cores:.1f} cores.", flush=True
+        )
+    return False
 
 
 def _has_prerequisites(checks: dict[str, Check]) -> bool:
@@ -332,15 +355,15 @@ def _has_prerequisites(checks: dict[str, Check]) -> bool:
     return True
 
 
-def _run(name: str, checks: dict[str, Check], previous: str) -> str:
+def _run(name: str, checks: dict[str, Check]) -> str:
     """Run a check, record its result, and return its outcome."""
     FOLDER.mkdir(parents=True, exist_ok=True)
     log = FOLDER / f"{name}.log"
     print(f"{name}: running, with its output in {log}", flush=True)
-    command = _command(checks[name], previous)
+    command = checks[name].command
     result = Result(command, _UNFINISHED, _commit(), f"{datetime.now(UTC):%Y-%m-%d}")
     began_unix_s = time.time()
-    _record(_results(checks, previous) | {name: result})  # stands if this process is killed
+    _record(_results(checks) | {name: result})  # stands if this process is killed
     with log.open("w") as output:
         status = subprocess.call(
             shlex.split(command),
@@ -352,7 +375,7 @@ def _run(name: str, checks: dict[str, Check], previous: str) -> str:
     outcome = _PASSED if status == 0 else _FAILED
     minutes = (time.time() - began_unix_s) / 60
     result = result._replace(outcome=outcome, minutes=f"{minutes:.1f}")
-    _record(_results(checks, previous) | {name: result})
+    _record(_results(checks) | {name: result})
     print(f"{name}: {outcome.strip('*')}", flush=True)
     if status != 0:
         _keep_logs(name, log, began_unix_s)
@@ -379,14 +402,14 @@ def _keep_logs(name: str, log: Path, began_unix_s: float) -> None:
 def _commit() -> str:
     """Name the code under test. The checks themselves change documents, so those don't count."""
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip()
-    changes = subprocess.check_output(["git", "status", "--porcelain", ":!docs", ":!README.md"])
+    changes = subprocess.check_output(["git", "status", "--porcelain", *_DOCUMENTS])
     return f"{commit}, modified" if changes else commit
 
 
 # --- the page ---
 
 
-def _results(checks: dict[str, Check], previous: str) -> dict[str, Result]:
+def _results(checks: dict[str, Check]) -> dict[str, Result]:
     """Return every check's row: its run in this version's table, or why it has none."""
     runs = {}
     section = PAGE.read_text().partition(_START)[2].partition(_END)[0]
@@ -396,22 +419,30 @@ def _results(checks: dict[str, Check], previous: str) -> dict[str, Result]:
                 runs[name] = Result(command, outcome, *cells)
     results = {}
     for name, check in checks.items():
-        result = runs.get(name) or _not_run(check, previous)
-        if result.outcome == _PASSED and _has_changed(check.subject, result.commit):
-            result = result._replace(outcome=_OUTDATED)
-        results[name] = result
+        run = runs.get(name)
+        if run is None:
+            results[name] = _not_run(check, runs)
+        elif run.outcome not in {_PASSED, _OUTDATED} or check.may_predate_freeze:
+            results[name] = run
+        elif not _has_changed(check, run.commit):
+            results[name] = run._replace(outcome=_PASSED)
+        elif check.after_failed:  # it explained a failure of older code
+            results[name] = _not_run(check, runs)
+        else:
+            results[name] = run._replace(outcome=_OUTDATED)
     return results
 
 
-def _not_run(check: Check, previous: str) -> Result:
+def _not_run(check: Check, runs: dict[str, Result]) -> Result:
+    """Return the row of a check that has not run, which says whether it has to."""
     if check.after_failed:
-        return Result(
-            check.command, f"{_NOT_RUN}it only follows a failed `{check.after_failed}` run"
-        )
-    is_optional = check.subject and not check.short_command
-    if is_optional and not _has_changed(check.subject, previous):
-        return Result(check.command, f"{_NOT_RUN}its subject is unchanged since {previous[:8]}")
-    return Result(_command(check, previous), _DUE)
+        reason = f"it only follows a failed `{check.after_failed}` run"
+        return Result(check.command, _NOT_RUN + reason)
+    if check.follows_up:
+        earlier = [runs[name] for name in check.follows_up if name in runs]
+        if not any(run.outcome == _PASSED and _has_changed(check, run.commit) for run in earlier):
+            return Result(check.command, f"{_NOT_RUN}no change has followed the long run of seeds")
+    return Result(check.command, _DUE)
 
 
 def _record(results: dict[str, Result]) -> None:
@@ -447,4 +478,4 @@ def _verdict(results: dict[str, Result]) -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:], CHECKS, PREVIOUS_COMMIT))
+    sys.exit(main(sys.argv[1:], CHECKS, Machine()))

@@ -14,13 +14,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from bench.million import resources
-from bench.million.plan import LOADS
 from bench.peers.postgresql import find_binaries
 from bench.rig.delay import delayed
-from bench.rig.fsyncs import require_perf
-from bench.rig.quota import new_quota
-from bench.settings import BenchError, read_settings
+from bench.settings import read_settings
 from tests.e2e.cluster import BUILD_S_MAX, PYTHON_IMAGE, REPOSITORY, missing_for_docker
 from tests.support.previous_release import PREVIOUS_COMMIT
 
@@ -81,7 +77,7 @@ def chromium() -> Iterator[str]:
 
 
 def postgresql() -> Iterator[str]:
-    """Without the peer, the benchmarks would succeed, but compare nothing."""
+    """Without the server, the gate would skip the tests that need it."""
     if not find_binaries():
         yield "PostgreSQL's server is missing. On Debian, run `apt install postgresql`."
 
@@ -120,17 +116,6 @@ def disk_space() -> Iterator[str]:
             yield f"{folder} has less than {_FREE_GB_MIN} GB free. Make room, or set BENCH_FOLDER."
 
 
-def room_for_the_million() -> Iterator[str]:
-    folder = read_settings().folder or REPOSITORY
-    folder.mkdir(parents=True, exist_ok=True)
-    needs = [resources.needed(plan) for plan in LOADS.values()]
-    most = resources.Resources(
-        memory_bytes=max(each.memory_bytes for each in needs),
-        disk_bytes=max(each.disk_bytes for each in needs),
-    )
-    yield from resources.shortages(most, resources.free(folder), folder)
-
-
 def disk_throttling() -> Iterator[str]:
     cgroups = Path("/sys/fs/cgroup")
     has_version_1 = (cgroups / "blkio" / "blkio.throttle.write_iops_device").exists()
@@ -150,21 +135,6 @@ def packet_delay() -> Iterator[str]:
     path = Path("/proc/sys", *setting.split("."))
     if not path.exists() or path.read_text().strip() != "1":
         yield f"Packets can't be delayed. Run `modprobe br_netfilter && sysctl {setting}=1`."
-
-
-def perf() -> Iterator[str]:
-    try:
-        require_perf()
-    except BenchError as error:
-        yield str(error)
-
-
-def cpu_quotas() -> Iterator[str]:
-    try:
-        with new_quota("probe"):
-            pass
-    except BenchError as error:
-        yield str(error)
 
 
 # --- Docker ---
