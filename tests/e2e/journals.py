@@ -47,6 +47,20 @@ print(json.dumps({
 """
 )
 
+_FRAME_KINDS: Final = (
+    Path(journal_files.__file__).read_text()
+    + """
+import sys
+from contextlib import suppress
+
+for folder in stream_folders(Path(sys.argv[1]), "EVT_*"):
+    for path in block_paths(folder):
+        with suppress(FileNotFoundError):  # the journal was just truncated
+            records = records_of(path.read_bytes())
+            print(*{record.payload[0] for record in records if record.payload})
+"""
+)
+
 _DAMAGE: Final = """
 import struct
 import sys
@@ -97,6 +111,11 @@ def copies(cluster: Cluster, *servers: str) -> dict[str, dict[str, Copy]]:
         server: {stream: Copy(**copy) for stream, copy in streams.items()}
         for server, streams in found.items()
     }
+
+
+def frame_kinds(cluster: Cluster, server: str) -> set[int]:
+    """Return the first bytes of a server's frames, which name their struct and hash function."""
+    return set(map(int, cluster.python_on_journals(_FRAME_KINDS, server).split()))
 
 
 def lacking(cluster: Cluster, server: str) -> list[str]:

@@ -1,9 +1,13 @@
-"""A cluster rolls to this release under load, back, and forward again, as the documents say."""
+"""A cluster rolls to this release under load, back, and forward again, as the documents say.
+
+After the finalization it writes the new formats, loses a host, and is restored from its bucket.
+"""
 
 import asyncio
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 import pytest
 
@@ -12,13 +16,14 @@ from tests.e2e import bounds
 from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
-from tests.e2e.clients.batches import check_long_batches_work
+from tests.e2e.clients.batches import Payroll, check_long_batches_work
 from tests.e2e.clients.costs import Cost
 from tests.e2e.clients.draws import check_draws_work
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
 from tests.e2e.clients.watcher import check_reported, watched
-from tests.e2e.cluster import TAG, WORKING_TREE, Checkout, Cluster
+from tests.e2e.cluster import NATS, TAG, WORKING_TREE, Checkout, Cluster
 from tests.e2e.faults import RUN_S_MAX
+from tests.e2e.journals import frame_kinds
 from tests.e2e.logs import keep_logs
 from tests.s3.seaweed import new_prefix
 from tests.support.polling import until
@@ -26,6 +31,11 @@ from tests.support.previous_release import extract_previous_release
 from tests.system.bank import open_accounts
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+OLD_FRAMES: Final = {1, 2}
+"""The first bytes of a frame of events and of a batch, as the previous release writes them."""
+NEW_FRAMES: Final = {17, 21}
+"""The same with BLAKE3 and narrow columns, which the previous release can't read."""
 
 
 @pytest.fixture
@@ -130,26 +140,41 @@ async def upgrade(cluster: Cluster, load: Load, previous: Checkout) -> None:
     await asyncio.to_thread(cluster.verify_backup)
     await roll(cluster, load, WORKING_TREE, "roll again")
     await check_draws_work(cluster.url)
+    kinds = await asyncio.to_thread(frame_kinds, cluster, "nats-3")
+    assert kinds & (OLD_FRAMES | NEW_FRAMES) == OLD_FRAMES
     await finalize(cluster, load)
     await check_draws_work(cluster.url)
     await check_long_batches_work(cluster.url)  # the same keys, in narrow columns
+    await asyncio.to_thread(until, lambda: frame_kinds(cluster, "nats-3"), NEW_FRAMES.issubset)
 
 
-async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(
+def destroy_and_restore(cluster: Cluster) -> None:
+    """Delete every container and volume, and restore the wallet from its bucket and its secret."""
+    secret = cluster.backup_secret()
+    cluster.down(forget=True)
+    cluster.set_backup_secret(secret)
+    cluster.up(*NATS)
+    cluster.restore_location(cluster.variables["EWALLET_BACKUP"], supersedes=True)
+    cluster.up()
+
+
+async def test_a_cluster_rolls_forward_and_back_and_once_finalized_loses_a_host_and_is_restored(
     old_cluster: Cluster,
     previous: Checkout,
     reported_costs: list[tuple[str, Cost]],
 ) -> None:
     cluster = old_cluster
     books = ScheduledBank(cluster.url, pause_s=0.5)
+    payroll = Payroll(cluster.url)
     await open_accounts(cluster.url)
     async with connected() as session, watched(cluster) as first, watched(cluster) as second:
         try:
-            async with loaded_on_schedule(books, session) as load:
+            async with loaded_on_schedule(books, session) as load, payroll.running():
                 await upgrade(cluster, load, previous)
                 await serve_without_a_host(cluster, load)
             await check_draws_work(cluster.url)  # replayed, by the leaders that took over
             await check(session, books)
+            await payroll.check()
             for subscriber in (first, second):  # the load balancer gave each proxy one
                 await check_reported(subscriber, books.history.statements)
         finally:
@@ -159,6 +184,14 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     cluster.await_snapshots()
     cluster.start(*services_on(1))
     cluster.await_ready()
+    checkpoint = cluster.run_in("writer-1", "ewallet", "checkpoint")
     cluster.verify_backup()  # both releases have written it, in turns
     assert cluster.left_to_do() == []
+
+    destroy_and_restore(cluster)
+    async with connected() as session:
+        await check(session, books)
+    await payroll.check()
+    await check_draws_work(cluster.url)
+    cluster.verify(checkpoint)
     assert bounds.exceeded(books.costs[1:], bounds.COMPOSE_UPGRADE) == []
