@@ -50,8 +50,11 @@ CHECK_PYTHON = $(REQUIRE_SUPPORTED)( \
     "The wallet needs Python 3.11 to 3.14, but $(PYTHON) is %d.%d. " % sys.version_info[:2] + \
     "Install one of those. If it is not on the PATH, name it, for example: make $(MAKECMDGOALS) PYTHON=/opt/python/bin/python3.14")
 
-help:                   ## list these targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-17s %s\n", $$1, $$2 }' Makefile
+# Lists each target that has a description, under the heading of the `##@` line before it.
+help:
+	@echo "usage: make TARGET"
+	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } \
+	    /^[a-z0-9-]+:.*## / { printf "  %-17s %s\n", $$1, $$2 }' Makefile
 
 # The pip that comes with an old Python takes twice as long, so it first installs a newer one. Without
 # PYTHONWARNINGS, setuptools would show a long warning about editable installs.
@@ -74,25 +77,26 @@ $(SITE): requirements/site.txt | $(RUN)
 	$(BIN)/pip --python $(@D)/bin/python $(INSTALL) --require-hashes -r $<
 	touch $@
 
-install: $(DEV)         ## only install what the tests need
+##@ Everyday
 
 # These targets prefer the server that `make nats-server` has built. It goes on the PATH, because
 # most of them ignore the caller's EWALLET_* variables.
 NATS_FOLDER := $(CURDIR)/.tools/nats-server
 up demo app million million-all: export PATH := $(NATS_FOLDER):$(PATH)
 
-.PHONY: nats-server
-nats-server:            ## build the official nats-server with Go, for `make up` to use
-	@deploy/build-nats-server.sh "$(NATS_FOLDER)"
-
-up: $(RUN)              ## install and run the whole wallet on this machine, until Ctrl-C
+up: $(RUN)              ## run a wallet on this machine, until Ctrl-C
 	$(BIN)/ewallet up
 
-demo: $(RUN)            ## a throwaway wallet under load, with failovers, until Ctrl-C: make demo OPTIONS="--seconds 60"
+app: $(RUN)             ## run the example app with a wallet of its own: make app OPTIONS="--port 9000"
+	$(BIN)/python -u -m examples.wallet_app $(OPTIONS)
+
+demo: $(RUN)            ## watch a throwaway wallet survive failovers under load: make demo OPTIONS="--seconds 60"
 	$(BIN)/python -u examples/demo.py $(OPTIONS)
 
-app: $(RUN)             ## the example wallet app on a wallet of its own, until Ctrl-C: make app OPTIONS="--port 9000"
-	$(BIN)/python -u -m examples.wallet_app $(OPTIONS)
+install: $(DEV)         ## install the wallet and the tools for its tests into .venv
+
+unit: $(DEV)          ## run a folder's fastest tests, which start no server: make unit PATHS=tests/writer
+	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not slow and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto $(PATHS)
 
 # Collect the tests once, or each of pytest's workers would compile them. The workers report errors.
 $(PYC): $(DEV)
@@ -106,62 +110,61 @@ SLOW   = slow or faults
 ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
 PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
-test: $(PYC)          ## the quick tests: three to five minutes on two cores
+test: $(PYC)          ## run the quick tests, in three to five minutes on two cores
 	$(PYTEST) --numprocesses $$(($(CORES) + 1)) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
 	@echo "Left out:"
 	@echo "  make lint       style, types and layers"
 	@echo "  make test-slow  fault injection, whole wallets, more seeds and examples; make test-all includes them"
-	@echo "  .ci/run         also the TypeScript client and a cluster under Docker; CONTRIBUTING.md lists its other phases"
+	@echo "  .ci/run         also the TypeScript client and a cluster under Docker; docs/contributing/tests.md lists its other phases"
+
+lint: $(DEV)          ## check the style, the types, and which package may import which
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/mypy
+	$(BIN)/lint-imports
+
+format: $(DEV)        ## reformat the code, and fix what the linter can
+	$(BIN)/ruff format .
+	$(BIN)/ruff check --fix .
+
+docs: $(DEV)          ## generate the pages in docs/reference from the code
+	$(BIN)/python -m docs.generate
+
+##@ More tests, which need only Python
 
 # A NATS server that waits for a core misses heartbeats, so tests with real election timers get one
 # worker per core. pytest exits with 5 if TESTS selects none of them.
-test-slow: $(PYC)     ## the slow tests, or a part of them: make test-slow TESTS="not server"
+test-slow: $(PYC)     ## run the tests that `make test` leaves out, or some: make test-slow TESTS="not server"
 	$(PYTEST) --numprocesses $(WORKERS) -m "not e2e and not external and not elections and ($(SLOW) or hypothesis) and ($(TESTS))"
 	$(PYTEST) --numprocesses $(CORES) -m "elections and ($(TESTS))" $(ELECTIONS) || [ $$? = 5 ]
 
-test-all: test        ## every test that needs only Python
+test-all: test        ## run `make test` and `make test-slow`
 	$(MAKE) --no-print-directory test-slow
 
-unit: $(DEV)          ## the inner loop, without servers or slow tests, and with few examples: make unit PATHS=tests/writer
-	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not slow and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto $(PATHS)
-
-fuzz: $(DEV)          ## the property tests with ten times the examples, all of them new: make fuzz PATHS=tests/writer
+fuzz: $(DEV)          ## run the property tests with ten times as many examples, all new: make fuzz PATHS=tests/writer
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile fuzz -m hypothesis -o faulthandler_timeout=0 --ignore tests/browser --numprocesses auto $(PATHS)
 
+sim: $(DEV)           ## simulate whole wallets under random faults: make sim SEEDS=<how many> SEED_START=<first>
+	$(BIN)/python -m simulation $(SEEDS) $(SEED_START)
+
 # A process that is killed with SIGKILL, as in the fault tests, saves nothing.
-coverage: $(DEV)      ## branch coverage of `make test-all`, subprocesses included: make coverage PATHS=tests/writer
+coverage: $(DEV)      ## measure the branch coverage of `make test-all`: make coverage PATHS=tests/writer
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses auto --dist loadgroup $(PATHS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html
 
-browser: $(DEV)       ## the console and the example app in a real browser, which is installed if missing
+.PHONY: lint-macos
+lint-macos: $(DEV)    ## check the types against the standard library of macOS
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(addprefix --package ,contracts ewallet ewallet_client infra proxy reader writer)
+
+##@ Tests with other programs, most of which are fetched if missing
+
+browser: $(DEV)       ## test the console and the example app in Chromium
 	tests/browser/provide-chromium
 	tests/provide-program nginx deb:nginx
 	$(BIN)/pytest -m browser tests/browser --numprocesses $$((3 * $(CORES) / 2)) --dist loadgroup
-
-.PHONY: monitoring
-monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real Prometheus, which are fetched if missing
-	tests/provide-program prometheus deb:prometheus
-	tests/provide-program promtool deb:prometheus
-	$(BIN)/pytest -m external tests/monitoring
-
-.PHONY: nginx
-nginx: $(DEV)         ## the API and the clients behind a real nginx, which is fetched if missing
-	tests/provide-program nginx deb:nginx
-	$(BIN)/pytest -m external tests/nginx
-
-.PHONY: chart k8s
-chart: $(DEV)         ## lint, render and validate the Helm chart; helm is fetched if missing
-	tests/provide-program helm kubernetes-helm
-	$(PIP) --require-hashes -r requirements/chart.txt
-	$(BIN)/pytest -m external tests/k8s/test_chart.py
-
-k8s: $(DEV)           ## the chart under load on the cluster of the current kubectl context; see tests/k8s/cluster.py
-	tests/provide-program helm kubernetes-helm
-	tests/provide-program weed seaweedfs=4.18
-	$(BIN)/pytest -m external -x -o faulthandler_timeout=1800 tests/k8s/test_lifecycle.py tests/k8s/test_operations.py
 
 .PHONY: typescript typescript-types
 $(NODE): $(TS)/package.json $(TS)/package-lock.json
@@ -170,105 +173,102 @@ $(NODE): $(TS)/package.json $(TS)/package-lock.json
 	cd $(TS) && npm ci --silent --ignore-scripts --prefer-offline
 	touch $@
 
-typescript: $(DEV) $(NODE)        ## the TypeScript client: its types, its package, and its tests against a wallet
+typescript: $(DEV) $(NODE)        ## test the TypeScript client's types, its package, and its calls to a wallet
 	tests/provide-program nginx deb:nginx
 	$(BIN)/pytest -m external tests/typescript
 
-typescript-types: $(DEV) $(NODE)  ## generate the TypeScript client's types from the OpenAPI document
-	$(BIN)/python -m tests.typescript.generate
-
 .PHONY: go-java
-go-java: $(DEV)       ## generate clients for Go and Java, and run their examples against a wallet; the tools are fetched if missing
+go-java: $(DEV)       ## generate clients for Go and Java, and run their examples against a wallet
 	tests/provide-program go go-nocgo
 	tests/provide-program java openjdk
 	tests/provide-program mvn maven
 	$(BIN)/pytest -m external tests/go_java
 
-.PHONY: dist test-dist
-dist: $(RUN) $(NODE)  ## build the wheels, the npm package and the chart into dist/, with checksums
-	tests/provide-program helm kubernetes-helm
-	deploy/build-dist.sh
-
-test-dist: $(DEV) dist  ## install those wheels outside the clone, and make the README's transfer
-	$(BIN)/pytest -m external tests/test_dist.py
-
-docs: $(DEV)          ## generate docs/reference from the code
-	$(BIN)/python -m docs.generate
-
-site: $(SITE)         ## build the documentation as a searchable site in site/; fails on a broken link
-	$(dir $(SITE))bin/mkdocs build
-
-screenshots: $(DEV)   ## regenerate the screenshots in docs/images
-	tests/browser/provide-chromium
-	$(BIN)/python -m tests.browser.screenshots
-
-e2e: $(DEV)           ## a whole cluster under docker compose, its containers killed and replaced under load
-	tests/provide-program weed seaweedfs=4.18
-	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 --durations 10 tests/e2e
-
-.PHONY: container
-container: $(DEV)     ## the default image and the systemd unit, by the steps of docs/operate/install.md
-	tests/provide-program weed seaweedfs=4.18
-	$(BIN)/pytest -m external tests/container
-
-.PHONY: e2e-kills
-e2e-kills: $(DEV)     ## only the test of `make e2e` that kills each service in turn
-	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 tests/e2e/test_faults.py -k each_service_dies_in_turn
-
-chaos: $(DEV)         ## an hour of the everyday mix and random faults on such a cluster; needs root: make chaos OPTIONS="--minutes 15 --every 60"
-	tests/provide-program weed seaweedfs=4.18
-	$(BIN)/python -m tests.e2e.chaos $(OPTIONS)
-
-.PHONY: availability
-availability: $(DEV)  ## bad seconds per fault on such a cluster; needs root: make availability OPTIONS="--faults isolate --trials 1"
-	$(BIN)/python -m tests.e2e.availability $(OPTIONS)
-
-.PHONY: liveness
-liveness: $(DEV)      ## random faults on such a cluster, of which one stays; needs root: make liveness OPTIONS="--liveness 1 --seed 7"
-	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 1 --seed 1 $(OPTIONS)
-	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 4 --seed 31 $(OPTIONS)
-
-.PHONY: stale-reads
-stale-reads: $(DEV)   ## provoke stale reads on such a cluster, with one and four partitions; needs root and strace
-	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 1 $(OPTIONS)
-	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 4 $(OPTIONS)
-
-.PHONY: disk-faults
-disk-faults: $(DEV)   ## power cuts, frozen and full disks under one wallet; needs root, FUSE, and mkfs for ext4, XFS and Btrfs
-	unshare --mount $(BIN)/pytest -m external tests/disks $(OPTIONS)
-
-.PHONY: churn
-churn: $(DEV)         ## 30 minutes of rude visits to one proxy, whose memory must level off: make churn OPTIONS="--minutes 6"
-	$(BIN)/python -m tests.churn $(OPTIONS)
-
 .PHONY: s3
-s3: $(DEV)            ## the archive and backups against a real S3 server, which is installed if missing
+s3: $(DEV)            ## test the archive and backups against an S3 server
 	tests/provide-program weed seaweedfs=4.18
 	$(BIN)/pytest -m external tests/s3
 
-lint: $(DEV)          ## style, types, layers
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports
+.PHONY: nginx
+nginx: $(DEV)         ## test the API and the clients behind nginx
+	tests/provide-program nginx deb:nginx
+	$(BIN)/pytest -m external tests/nginx
 
-.PHONY: lint-macos
-lint-macos: $(DEV)    ## type-check the wallet and the client against the standard library of macOS
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(addprefix --package ,contracts ewallet ewallet_client infra proxy reader writer)
+.PHONY: monitoring
+monitoring: $(DEV)    ## test the alerts and the dashboard with Prometheus
+	tests/provide-program prometheus deb:prometheus
+	tests/provide-program promtool deb:prometheus
+	$(BIN)/pytest -m external tests/monitoring
+
+.PHONY: chart k8s
+chart: $(DEV)         ## lint, render and validate the Helm chart
+	tests/provide-program helm kubernetes-helm
+	$(PIP) --require-hashes -r requirements/chart.txt
+	$(BIN)/pytest -m external tests/k8s/test_chart.py
 
 workflow:             ## lint the GitHub Actions workflows
 	tests/provide-program actionlint actionlint
 	actionlint .github/workflows/*.yml
 
-format: $(DEV)        ## fix the style in place
-	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
+test-dist: $(DEV) dist  ## install the wheels of `make dist` outside the clone, and make the README's transfer
+	$(BIN)/pytest -m external tests/test_dist.py
 
-sim: $(DEV)           ## run the simulation: make sim SEEDS=<how many> SEED_START=<first>
-	$(BIN)/python -m simulation $(SEEDS) $(SEED_START)
+##@ Tests under Docker or Kubernetes
+
+.PHONY: container
+container: $(DEV)     ## test the default image and the systemd unit, following docs/operate/install.md
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m external tests/container
+
+e2e: $(DEV)           ## test a Compose cluster under load, while its containers are killed and replaced
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 --durations 10 tests/e2e
+
+.PHONY: e2e-kills
+e2e-kills: $(DEV)     ## run only the test of `make e2e` that kills each service in turn
+	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 tests/e2e/test_faults.py -k each_service_dies_in_turn
+
+k8s: $(DEV)           ## test the chart under load in the current kubectl context; see tests/k8s/cluster.py
+	tests/provide-program helm kubernetes-helm
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m external -x -o faulthandler_timeout=1800 tests/k8s/test_lifecycle.py tests/k8s/test_operations.py
+
+##@ Long checks of a release
+
+.PHONY: release-check
+release-check: $(DEV) ## run every check that is due, or the named ones: make release-check CHECKS="gate soak"
+	$(BIN)/python .ci/release_check.py $(OPTIONS) $(CHECKS)
+
+chaos: $(DEV)         ## inject random faults into a Compose cluster for an hour, as root: make chaos OPTIONS="--minutes 15"
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/python -m tests.e2e.chaos $(OPTIONS)
+
+.PHONY: availability
+availability: $(DEV)  ## count the bad seconds of each fault, as root: make availability OPTIONS="--faults isolate"
+	$(BIN)/python -m tests.e2e.availability $(OPTIONS)
+
+.PHONY: liveness
+liveness: $(DEV)      ## check that two hosts of three still serve after random faults, as root
+	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 1 --seed 1 $(OPTIONS)
+	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 4 --seed 31 $(OPTIONS)
+
+.PHONY: stale-reads
+stale-reads: $(DEV)   ## try to make a cluster return an outdated balance, as root and with strace
+	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 1 $(OPTIONS)
+	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 4 $(OPTIONS)
+
+.PHONY: disk-faults
+disk-faults: $(DEV)   ## cut a disk's power, freeze it and fill it, as root and with FUSE, ext4, XFS and Btrfs
+	unshare --mount $(BIN)/pytest -m external tests/disks $(OPTIONS)
+
+.PHONY: churn
+churn: $(DEV)         ## check for 30 minutes that abandoned and malformed requests don't leak a proxy's memory
+	$(BIN)/python -m tests.churn $(OPTIONS)
+
+##@ Benchmarks
 
 .PHONY: cost
-cost: $(DEV)          ## instructions per request, beside the baseline: make cost OPTIONS="mix json --partitions 1"
+cost: $(DEV)          ## fail if a request takes over 2 % more instructions than the baseline: make cost OPTIONS=mix
 	tests/provide-program valgrind valgrind
 	$(BIN)/python -m bench.cost $(OPTIONS)
 
@@ -280,13 +280,13 @@ bench: $(DEV)         ## compare with the PostgreSQL peer; measure fairness, num
 	$(BIN)/python -m bench.coordination
 	$(BIN)/python -m bench.document
 
-scale: $(DEV)         ## throughput of 1, 2 and 4 groups with the same CPU quota each; needs root for cgroups
+scale: $(DEV)         ## measure the throughput of 1, 2 and 4 groups of writers and readers, as root
 	$(BIN)/python -m bench.scale
 	$(BIN)/python -m bench.document
 
 .PHONY: cluster-cost
 PREVIOUS := .tools/previous
-cluster-cost: $(DEV)  ## what a payment costs with three replicas and between zones, beside the previous release; needs root and perf
+cluster-cost: $(DEV)  ## measure a payment with three replicas and between zones, as root and with perf
 	rm -rf $(PREVIOUS)
 	mkdir -p $(PREVIOUS)
 	$(BIN)/python -m tests.support.previous_release $(PREVIOUS)
@@ -296,7 +296,7 @@ cluster-cost: $(DEV)  ## what a payment costs with three replicas and between zo
 	$(BIN)/python -m bench.document
 
 .PHONY: aged
-aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a long history
+aged: $(DEV)          ## measure the disk space, queries and recovery of wallets with a long history
 	$(BIN)/python -m bench.history
 	$(BIN)/python -m bench.recovery
 	$(BIN)/python -m bench.document
@@ -306,24 +306,41 @@ $(ARROW): $(RUN) requirements/arrow.txt
 	$(PIP) --require-hashes -r requirements/arrow.txt
 	touch $@
 
-million: $(ARROW)     ## 20 million transfers through a whole wallet, in a few minutes: make million OPTIONS="--load hard"
+million: $(ARROW)     ## send 20 million transfers through a wallet, in a few minutes: make million OPTIONS="--load hard"
 	$(BIN)/python -m bench.million $(OPTIONS)
 
-million-all: $(ARROW) ## all three loads of `make million`, written into docs/benchmarks.md
+million-all: $(ARROW) ## run all three loads of `make million`, and write them into docs/benchmarks.md
 	$(BIN)/python -m bench.million --load standard $(OPTIONS)
 	$(BIN)/python -m bench.million --load long $(OPTIONS)
 	$(BIN)/python -m bench.million --load hard $(OPTIONS)
 	$(BIN)/python -m bench.document
 
-group: $(DEV)         ## each stage of one group among 64, under its share of a million transfers a second
+group: $(DEV)         ## check that one group among 64 keeps up with its share of a million transfers a second
 	$(BIN)/python -m bench.group.check
 	$(BIN)/python -m bench.group.sizes
 	@# A missed bound fails the target, but is published too.
 	$(BIN)/python -m bench.group; status=$$?; $(BIN)/python -m bench.document && exit $$status
 
-.PHONY: release-check
-release-check: $(DEV) ## every long check that is due, or the named ones: make release-check CHECKS="gate soak"
-	$(BIN)/python .ci/release_check.py $(OPTIONS) $(CHECKS)
+##@ Building and generating
+
+.PHONY: nats-server
+nats-server:            ## build the official nats-server with Go; `make up` then uses it
+	@deploy/build-nats-server.sh "$(NATS_FOLDER)"
+
+.PHONY: dist test-dist
+dist: $(RUN) $(NODE)  ## build the wheels, the npm package and the chart into dist/, with checksums
+	tests/provide-program helm kubernetes-helm
+	deploy/build-dist.sh
+
+site: $(SITE)         ## build the documentation as a searchable site in site/; fails on a broken link
+	$(dir $(SITE))bin/mkdocs build
+
+screenshots: $(DEV)   ## regenerate the screenshots in docs/images
+	tests/browser/provide-chromium
+	$(BIN)/python -m tests.browser.screenshots
+
+typescript-types: $(DEV) $(NODE)  ## generate the TypeScript client's types from the OpenAPI document
+	$(BIN)/python -m tests.typescript.generate
 
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements
 requirements: $(DEV)  ## regenerate the lock files, with hashes and without index URLs
@@ -335,7 +352,7 @@ requirements: $(DEV)  ## regenerate the lock files, with hashes and without inde
 	echo opentelemetry-exporter-otlp-proto-http | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/otel.txt -
 	echo kubernetes-validate | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/chart.txt -
 
-wheels:                 ## for building the images without access to a package index
+wheels:                 ## download the dependencies, so that the images build without a package index
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt --requirement requirements/duckdb.txt --requirement requirements/otel.txt
 
 clean:                  ## remove everything installed or cached, but never the data

@@ -77,10 +77,11 @@ def test_a_wallet_that_make_starts_finds_the_built_nats_server_first(
     assert done.stdout.splitlines()[-1] == f"{tmp_path}/built/nats-server"
 
 
-def test_help_describes_every_target() -> None:
-    described = {line.split()[0] for line in make("help").stdout.splitlines()}
+def test_help_describes_every_target_and_begins_with_the_everyday_ones() -> None:
+    described = re.findall(r"^  (\S+) +\w", make().stdout, re.MULTILINE)
     targets = re.findall(r"^([a-z][a-z0-9-]*):", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    assert described == set(targets)
+    assert {"help", *described} == set(targets)
+    assert {"up", "test", "lint"} <= set(described[:10])
 
 
 @pytest.mark.slow
