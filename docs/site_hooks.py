@@ -21,7 +21,7 @@ SECTIONS: Final = {
     "Operate": ["docs/operate/*.md"],
     "Concepts": ["docs/concepts/*.md", "docs/*.md"],
     "Reference": ["docs/reference/*.md"],
-    "Project": ["*.md", "bench/README.md"],
+    "Project": ["*.md", "docs/contributing/*.md", "bench/README.md"],
     "Decisions": ["docs/adr/*.md"],
 }
 """The navigation. Within a section, pages are in the order in which the index links to them."""

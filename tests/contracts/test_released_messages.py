@@ -2,7 +2,7 @@
 
 `released_messages.txt` was recorded from that release. Edit it only to follow a renaming that
 changes no bytes, or to drop what that release used only beside its own predecessor.
-CONTRIBUTING.md says how to change a message. Nothing rolls to a new major version, so
+docs/contributing/recipes.md says how to change a message. Nothing rolls to a new major version, so
 until that is released, record a deliberate change with
 `python -m tests.contracts.wire_format`. What a release has stored must stay readable even then.
 """
