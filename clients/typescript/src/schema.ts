@@ -719,7 +719,7 @@ export interface components {
             errors?: components["schemas"]["FieldProblem"][];
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @description After this time the request can no longer begin. If it has not begun by then, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at?: string;
@@ -813,7 +813,7 @@ export interface components {
             account_id: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @description After this time the request can no longer begin. If it has not begun by then, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -1453,7 +1453,7 @@ export interface components {
             currency: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @description After this time the request can no longer begin. If it has not begun by then, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -1684,7 +1684,7 @@ export interface components {
         TransactionPending: {
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @description After this time the request can no longer begin. If it has not begun by then, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -2387,7 +2387,7 @@ export interface components {
             account_id: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @description After this time the request can no longer begin. If it has not begun by then, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -2470,7 +2470,7 @@ export interface components {
             code: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @description After this time the request can no longer begin. If it has not begun by then, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
