@@ -263,11 +263,24 @@ cost: $(DEV)          ## instructions per request, beside the baseline: make cos
 	tests/provide-program valgrind valgrind
 	$(BIN)/python -m bench.cost $(OPTIONS)
 
-bench: $(DEV)         ## compare with the PostgreSQL peer; measure fairness, numbers of partitions, and the commit protocols
+bench: $(DEV)         ## compare the wallet with PostgreSQL, in about 13 minutes
 	$(BIN)/python -m bench
+	$(BIN)/python -m bench.document
+
+.PHONY: latency fairness sharding coordination
+latency: $(DEV)       ## the rate of mixed requests that keeps the p99 under 100 ms, beside PostgreSQL's
 	$(BIN)/python -m bench.latency
+	$(BIN)/python -m bench.document
+
+fairness: $(DEV)      ## what one client's expensive reads and floods do to another client
 	$(BIN)/python -m bench.fairness
+	$(BIN)/python -m bench.document
+
+sharding: $(DEV)      ## CPU time per transfer, by number of partitions
 	$(BIN)/python -m bench.sharding
+	$(BIN)/python -m bench.document
+
+coordination: $(DEV)  ## throughput of the four cross-partition commit protocols
 	$(BIN)/python -m bench.coordination
 	$(BIN)/python -m bench.document
 

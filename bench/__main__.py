@@ -1,7 +1,12 @@
 """`python -m bench`: compare the wallet with PostgreSQL, print tables and write JSON.
 
+Both systems run at once, and take turns under load in shuffled slices of one second. Each of the
+BENCH_STARTS starts has fresh processes and data, and BENCH_ROUNDS slices per system and workload.
+A ratio's error is its 95 % confidence interval, computed from the spread between the starts.
+
 docs/benchmarks.md describes the workloads, and bench/README.md the settings. Exits with 0 if every
-request succeeded and the books were right. Only a run without arguments writes a result file.
+request succeeded and the books were right. Only a run of all workloads, with one partition and
+against PostgreSQL, writes a result file.
 """
 
 import argparse
@@ -11,42 +16,45 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.comparison import compare
+from bench.comparison import Comparison, compare
 from bench.loads.workloads import WORKLOADS
-from bench.peers.postgresql import HOW_TO_INSTALL, find_binaries, postgresql
+from bench.peers.postgresql import HOW_TO_INSTALL, find_binaries, postgresql, vacuum
 from bench.reports.comparison import PEER
 from bench.rig.measurement import Subject
-from bench.rig.wallet import wallet, wallet_name, wallet_with_a_key
+from bench.rig.wallet import wallet, wallet_name
 from bench.settings import BenchError, Settings
 
-DEFAULTS: Final = Settings(seconds=3, warmup_seconds=1, accounts=2_000, partitions=(1, 4))
+DEFAULTS: Final = Settings(seconds=1, starts=7, rounds=2, accounts=2_000)
 
 
-def list_subjects(settings: Settings, names: Sequence[str], baseline: Path | None) -> list[Subject]:
-    """Return the systems that a round measures, each with its share of the named workloads."""
+def plan(settings: Settings, names: Sequence[str], baseline: Path | None) -> Comparison:
+    """Return the comparison of the named workloads, or of all if there are no names.
+
+    Raise BenchError if a name is unknown, or if PostgreSQL is needed but not installed.
+    """
     if unknown := set(names) - set(WORKLOADS):
         raise BenchError(f"{min(unknown)!r} is not a workload: name one of {', '.join(WORKLOADS)}")
-    workloads = [each for each in WORKLOADS.values() if each.name in names]
-    subjects = []
-    if settings.peer and (binaries := find_binaries()):
-        compared = {each.compared_with for each in workloads if not each.is_beside_arrow}
-        its_workloads = [each for each in WORKLOADS.values() if each.name in compared]
-        peer = partial(postgresql, binaries=binaries, tuning=settings.peer_tuning)
-        subjects.append(Subject(PEER, peer, its_workloads))
+    if not settings.partitions:
+        raise BenchError("BENCH_PARTITIONS is empty: name at least one number of partitions")
+    subjects = [
+        Subject(wallet_name(each), partial(wallet, partitions=each)) for each in settings.partitions
+    ]
+    if baseline is not None:
+        start = partial(wallet, partitions=settings.partitions[0], program=baseline)
+        subjects.insert(0, Subject("baseline", start))
     elif settings.peer:
-        print(HOW_TO_INSTALL, flush=True)
-    programs = {"": None} if baseline is None else {", baseline": baseline, "": None}
-    for start, has_key in ((wallet, False), (wallet_with_a_key, True)):
-        subjects += (
-            Subject(
-                wallet_name(partitions) + label,
-                partial(start, partitions=partitions, program=program),
-                [each for each in workloads if each.has_key == has_key],
-            )
-            for partitions in settings.partitions
-            for label, program in programs.items()
-        )
-    return [subject for subject in subjects if subject.workloads]
+        subjects.insert(0, _peer(settings))
+    workloads = [each for each in WORKLOADS.values() if not names or each.name in names]
+    has_usual_subjects = [each.name for each in subjects] == [PEER, wallet_name(1)]
+    return Comparison(subjects, workloads, is_published=has_usual_subjects and not names)
+
+
+def _peer(settings: Settings) -> Subject:
+    binaries = find_binaries()
+    if binaries is None:
+        raise BenchError(f"{HOW_TO_INSTALL}\nTo measure the wallet alone, set BENCH_PEER=no.")
+    start = partial(postgresql, binaries=binaries, tuning=settings.peer_tuning)
+    return Subject(PEER, start, tidy=vacuum)
 
 
 def main() -> int:
@@ -55,15 +63,11 @@ def main() -> int:
     )
     parser.add_argument("workloads", nargs="*", help=f"default: {' '.join(WORKLOADS)}")
     parser.add_argument(
-        "--baseline", type=Path, help="another checkout's `ewallet` program, to measure as well"
+        "--baseline", type=Path, help="another checkout's `ewallet`, to replace PostgreSQL"
     )
     given = parser.parse_args()
     return compare(
-        "comparison",
-        partial(list_subjects, names=given.workloads or list(WORKLOADS), baseline=given.baseline),
-        base=PEER,
-        default=DEFAULTS,
-        is_complete=not given.workloads and given.baseline is None,
+        "comparison", partial(plan, names=given.workloads, baseline=given.baseline), DEFAULTS
     )
 
 

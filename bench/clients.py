@@ -20,12 +20,12 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from bench.loads import accounts
-from bench.paired import alternate
 from bench.reports.comparison import table
 from bench.reports.estimates import ratio_text
 from bench.rig.cpu import group_times
 from bench.rig.processes import Running
 from bench.rig.signals import exit_on_signals
+from bench.rig.slices import alternate
 from bench.rig.wallet import wallet, wallet_name
 from bench.settings import BenchError, Settings, read_settings
 

@@ -6,24 +6,16 @@ Only the text between the markers is replaced, and the plots are redrawn.
 import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
+from statistics import median
 from typing import Any, Final, NamedTuple
 
 from msgspec import convert
 
-from bench.loads.workloads import WORKLOADS
 from bench.million.plan import LOADS
 from bench.reports import million
 from bench.reports.cluster import CLUSTER_HEAD, PaymentCost, cluster_row
-from bench.reports.comparison import (
-    PEER,
-    Summary,
-    beside_the_peer,
-    protocols_plot,
-    speed_plot,
-    speed_text,
-)
+from bench.reports.comparison import PEER, Summary, outcome, protocols_plot, ratio_with_error
 from bench.reports.estimates import LIVE_HEAD, Pairs, pairs_row
 from bench.reports.fairness import (
     FAIRNESS_HEAD,
@@ -67,13 +59,16 @@ IMAGES = Path("docs/images")
 HEADLINE: Final = "headline"
 ELSEWHERE: Final = {HEADLINE: README}
 """The file of each marker that is not in DOCUMENT."""
+LONE_PAYMENT: Final = "transfer-alone"
 HEADLINE_WORKLOADS: Final = {
     "transfer": "single transfers",
-    "json": "transfers in batches of 1,000",
+    "purchase": "purchases that all pay one fee account",
+    "json": "transfers in JSON batches of 1,000",
     "mix": "mixed requests, 70 % reads",
     "history-segments": "pages of older history",
     "mix-8": "mixed requests, 8 connections",
     "mix-alone": "mixed requests, one at a time",
+    LONE_PAYMENT: "latency of a lone payment",
 }
 """The README's rows, with titles that need no glossary."""
 
@@ -148,36 +143,89 @@ def whole_wallet_texts(results: Path) -> dict[str, str]:
 
 
 def headline(summaries: Sequence[Summary]) -> str:
-    """Return the README's table: the peer beside the first wallet, which has one partition.
-
-    It has no ratios. They are medians of each round's ratio, so they would contradict the columns.
-    """
-    cases = beside_the_peer(summaries)
+    """Return the README's table. Every ratio compares speeds, so above 1 the wallet is faster."""
+    pairs = _beside_the_peer(summaries)
     rows = []
     for name, title in HEADLINE_WORKLOADS.items():
-        peer, wallet, *_ = cases[name]
-        rows.append((title, f"{wallet.per_second:,.0f}", f"{peer.per_second:,.0f}"))
-    return markdown(("per second", "this wallet", PEER), rows)
+        wallet, peer = pairs[name]
+        if name == LONE_PAYMENT:
+            figures = [_lone_latency(each) for each in (wallet, peer)]
+        else:
+            figures = [f"{each.per_second:,.0f}/s" for each in (wallet, peer)]
+        rows.append((title, *figures, ratio_with_error(wallet), _winner(wallet)))
+    return markdown(("", "this wallet", PEER, "speed ratio", "winner"), rows)
 
 
 def comparison(summaries: Sequence[Summary]) -> str:
-    """Return a table with a row for each workload, and two columns for each system."""
-    by_case = {(each.workload, each.subject): each for each in summaries}
-    subjects = [*dict.fromkeys(each.subject for each in summaries)]
-
-    def cells(workload: str, subject: str) -> tuple[str, str]:
-        found = by_case.get((workload, subject))
-        return (speed_text(found), f"{found.p99_ms:,.0f}") if found else ("", "")
-
-    head = ["workload", *(title for each in subjects for title in (each, "p99 ms"))]
-    rows = (
-        [name, *(cell for each in subjects for cell in cells(name, each))] for name in WORKLOADS
+    """Return a table with a row for each workload, and the latency of a lone payment."""
+    pairs = _beside_the_peer(summaries)
+    rows = []
+    for name, (wallet, peer) in pairs.items():
+        cells = [name]
+        for each in wallet, peer:
+            cells += f"{each.per_second:,.0f}", f"{each.p99_ms:,.1f}"
+        rows.append([*cells, ratio_with_error(wallet), _winner(wallet)])
+    head = ("workload", "wallet", "p99 ms", PEER, "p99 ms", "ratio", "winner")
+    wallet, peer = pairs[LONE_PAYMENT]
+    return (
+        f"{markdown(head, rows)}\n\nOn average, a lone payment took {_lone_latency(wallet)} in the"
+        f" wallet, and {_lone_latency(peer)} in {PEER}."
     )
-    return markdown(head, rows)
+
+
+def background(summaries: Sequence[Summary]) -> str:
+    """Return a table of the CPU time that each system used outside its own slices."""
+    wallets, peers = zip(*_beside_the_peer(summaries).values(), strict=True)
+
+    def cells(shares: Mapping[str, float]) -> tuple[str, str]:
+        worst = max(shares, key=shares.__getitem__)
+        return f"{100 * median(shares.values()):.1f} %", f"{100 * shares[worst]:.1f} % (`{worst}`)"
+
+    figures = {
+        "the wallet in the pauses, relative to its own slices": {
+            each.workload: each.pause_share for each in wallets
+        },
+        f"{PEER} in the pauses, relative to its own slices": {
+            each.workload: each.pause_share for each in peers
+        },
+        f"the wallet's share of the cores in {PEER}'s slices": {
+            each.workload: each.waiting_share for each in peers
+        },
+        f"{PEER}'s share of the cores in the wallet's slices": {
+            each.workload: each.waiting_share for each in wallets
+        },
+        "the share of kernel threads and other programs": {
+            wallet.workload: max(wallet.elsewhere_share, peer.elsewhere_share)
+            for wallet, peer in zip(wallets, peers, strict=True)
+        },
+    }
+    rows = [(title, *cells(shares)) for title, shares in figures.items()]
+    return markdown(("CPU time", "median workload", "worst workload"), rows)
+
+
+def _beside_the_peer(summaries: Sequence[Summary]) -> dict[str, tuple[Summary, Summary]]:
+    """Return the wallet's and the peer's summary of each workload."""
+    peers = {each.workload: each for each in summaries if each.subject == PEER}
+    wallets = [each for each in summaries if each.subject != PEER]
+    return {each.workload: (each, peers[each.workload]) for each in wallets}
+
+
+def _winner(wallet: Summary) -> str:
+    result = outcome(wallet)
+    return {"faster": "wallet", "slower": PEER}.get(result, result)
+
+
+def _lone_latency(summary: Summary) -> str:
+    """Return the mean latency of a client that sends one request after another."""
+    return f"{1_000 / summary.per_second:.2f} ms"
 
 
 def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
-    return {HEADLINE: headline(summaries), "comparison": f"{run}\n\n{comparison(summaries)}"}
+    return {
+        HEADLINE: headline(summaries),
+        "comparison": f"{run}\n\n{comparison(summaries)}",
+        "background": background(summaries),
+    }
 
 
 def _latency(run: str, summaries: Sequence[Load]) -> dict[str, str]:
@@ -262,6 +310,9 @@ def run_line(document: dict[str, Any]) -> str:
     variable = f"BENCH_PEER_TUNING={Tuning(*tuning)} " if tuning else ""
     if document.get("has_loads", True):
         rounds += f" of {settings['seconds']} s"
+    if document.get("has_starts", False):
+        starts = "1 start" if settings["starts"] == 1 else f"{settings['starts']} starts"
+        rounds = f"{starts} with {rounds}"
     return (
         f"`{variable}{document['program']}` on {document['release']}: {rounds},{streams}"
         f" {settings['accounts']:,} accounts; {machine.summary(document['machine'])}."
@@ -285,14 +336,7 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 KINDS: Final = {
-    "comparison": Kind(
-        Summary,
-        _comparison,
-        {
-            "requests": partial(speed_plot, of_batches=False),
-            "batches": partial(speed_plot, of_batches=True),
-        },
-    ),
+    "comparison": Kind(Summary, _comparison, {}),
     "latency": Kind(Load, _latency, {"latency": latency_plot}),
     "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),

@@ -26,7 +26,6 @@ import uvloop
 
 from bench.loads import accounts
 from bench.loads.wrk import run_batches
-from bench.paired import alternate
 from bench.reports.comparison import table
 from bench.reports.estimates import LIVE_HEAD, Pairs, pairs_row
 from bench.reports.results import write_document
@@ -34,6 +33,7 @@ from bench.rig import machine
 from bench.rig.costs import BATCH_CONNECTIONS, BATCH_TRANSFERS, Cost, cost_of
 from bench.rig.processes import Running
 from bench.rig.signals import exit_on_signals
+from bench.rig.slices import alternate
 from bench.rig.usage import usage_when_idle
 from bench.rig.wallet import wallet
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments

@@ -3,7 +3,7 @@
 Both embedded wallets run at once, with one partition. The load alternates between them in random
 order, so the machine's drift hits both sides of a pair. BENCH_ROUNDS is the number of pairs. The
 gain is the geometric mean of their ratios, with its standard error. That error doesn't cover
-differences between two starts.
+differences between two starts, as the error of `python -m bench --baseline` does.
 
 Single requests run for BENCH_SECONDS, against each release's defaults. The mix also runs on a fixed
 schedule, for its p99. Pages of history are read after a flush, and again after small batches
@@ -14,15 +14,14 @@ Their CPU time runs on until flushes, compactions and the backup have finished.
 """
 
 import argparse
-import random
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from uuid import uuid4
 
 from bench.loads import accounts
@@ -37,6 +36,7 @@ from bench.rig.costs import Meter, Workload
 from bench.rig.processes import Running
 from bench.rig.segments import FILLER_IDS, Segments
 from bench.rig.signals import exit_on_signals
+from bench.rig.slices import alternate
 from bench.rig.wallet import PROGRAM, wallet
 from bench.settings import BenchError, Settings, read_settings
 
@@ -46,8 +46,6 @@ OTHER_BATCHES: Final = 200
 OTHER_BATCH_ITEMS: Final = 300
 SCHEDULED_PER_SECOND: Final = 1_000
 SCHEDULED_REQUESTS: Final = 3_000
-
-_Result = TypeVar("_Result")
 
 
 def main() -> int:
@@ -159,17 +157,6 @@ def _wallets(
         wallet(Path(ours), 1, PROGRAM, PYTHONPATH="", **variables) as after,
     ):
         yield Path(ours), [before, after]
-
-
-def alternate(loads: Sequence[Callable[[], _Result]], rounds: int) -> list[list[_Result]]:
-    """Run the loads in random order in each round. Return each load's results, round by round."""
-    for load in loads:
-        load()  # warms up
-    results: list[list[_Result]] = [[] for _ in loads]
-    for _ in range(rounds):
-        for index in random.sample(range(len(loads)), len(loads)):
-            results[index].append(loads[index]())
-    return results
 
 
 if __name__ == "__main__":

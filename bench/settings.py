@@ -35,6 +35,7 @@ class Settings:
     seconds: int = 8
     warmup_seconds: int = 3
     rounds: int = 3
+    starts: int = 1
     accounts: int = 10_000
     connections: tuple[int, ...] = (1, 64, 256)
     partitions: tuple[int, ...] = (1,)
@@ -48,6 +49,8 @@ class Settings:
         """Raise BenchError if nothing could be measured."""
         if self.seconds < 1 or self.rounds < 1 or self.accounts < 2:
             raise BenchError("BENCH_SECONDS and BENCH_ROUNDS must be >= 1, and BENCH_ACCOUNTS >= 2")
+        if self.starts < 1:
+            raise BenchError("BENCH_STARTS must be >= 1")
         if not self.connections:
             raise BenchError("BENCH_CONNECTIONS is empty: name at least one number of connections")
 
@@ -67,6 +70,7 @@ _READERS: dict[str, Callable[[str], Any]] = {
     "seconds": int,
     "warmup_seconds": int,
     "rounds": int,
+    "starts": int,
     "accounts": int,
     "connections": _numbers,
     "partitions": _numbers,

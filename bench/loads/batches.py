@@ -86,15 +86,14 @@ class Batches:
 
 
 class Load:
-    """Sends batches back to back, or at a given rate of transfers per second.
+    """Sends batches back to back.
 
     Stops after `seconds`, or after `transfers` if that is not 0.
     """
 
-    def __init__(self, batches: Batches, seconds: float, transfers: int, per_second: float) -> None:
+    def __init__(self, batches: Batches, seconds: float, transfers: int) -> None:
         self._batches = batches
         self._seconds = math.inf if transfers else seconds
-        self._pause_s = batches.items / per_second if per_second else 0.0
         self._indexes = iter(range(math.ceil(transfers / batches.items))) if transfers else count()
         self._latencies: list[float] = []
         self._rejections: list[str] = []
@@ -119,10 +118,9 @@ class Load:
             print(f"REJECTION {self._rejections[0]}")
 
     async def _send(self, session: aiohttp.ClientSession, url: str, began: float) -> None:
-        for index in self._indexes:  # shared: each connection takes the next one
-            if (now := time.perf_counter()) >= began + self._seconds:
+        for _ in self._indexes:  # shared: each connection takes the next one
+            if time.perf_counter() >= began + self._seconds:
                 break
-            await asyncio.sleep(max(0.0, began + index * self._pause_s - now))
             batch = self._batches.next()
             sent = time.perf_counter()
             if failure := await self._complete(session, url, batch):
@@ -163,7 +161,6 @@ def main() -> None:
     parser.add_argument("--connections", type=int, default=4)
     parser.add_argument("--seconds", type=float, default=8)
     parser.add_argument("--transfers", type=int, default=0, help="instead of seconds")
-    parser.add_argument("--per-second", type=float, default=0, help="transfers; 0 is no limit")
     parser.add_argument("--payroll", type=int, default=0, help="1 for one payer, with references")
     parser.add_argument("--hot", type=int, default=0, help="1 for ten hot accounts")
     parser.add_argument("--seed", type=int, default=1)
@@ -173,7 +170,7 @@ def main() -> None:
     batches = Batches(
         ids, given.items, given.seed, is_payroll=bool(given.payroll), is_hot=bool(given.hot)
     )
-    load = Load(batches, given.seconds, given.transfers, given.per_second)
+    load = Load(batches, given.seconds, given.transfers)
     uvloop.run(load.run(given.urls.split(","), given.connections, given.headers))
 
 

@@ -2,13 +2,30 @@
 --
 -- Arguments after `--`: the file of accounts (ids separated by blanks), the kinds of request to
 -- draw from (keys of `kinds`, separated by blanks), a seed, further header lines, the path of a
--- `read`, in which {} stands for an account, and 1 if payer and payee are from neighbouring lines of
--- the file instead of the same line.
+-- `read`, in which {} stands for an account, 1 if payer and payee are from neighbouring lines of
+-- the file instead of the same line, and the seconds after which to drain, or 0 for never.
+-- A load that drains sends no more requests, and ends with the last response.
+
+local ffi = require("ffi")
+ffi.cdef [[
+  typedef struct { long seconds, nanoseconds; } moment;
+  int clock_gettime(int clock, moment *result);
+  int getpid(void);
+  int kill(int pid, int signal);
+]]
+local CLOCK_MONOTONIC, SIGINT = 1, 2
 
 local BATCH_ITEMS, COALESCED_ITEMS, TRANSACTION_LEGS, PAGE_ENTRIES = 1000, 64, 3, 20
 local random, format, concat = math.random, string.format, table.concat
 local groups, drawn, expected = {}, {}, {}
 local header_lines, read_path, distance, the_thread
+local sending_s, began_s, is_probed, is_draining
+local moment = ffi.new("moment")
+
+local function now_s()
+  ffi.C.clock_gettime(CLOCK_MONOTONIC, moment)
+  return tonumber(moment.seconds) + tonumber(moment.nanoseconds) / 1e9
+end
 
 local function uuid()
   return format("%08x-%04x-4%03x-%04x-%04x%08x", random(0, 0xffffffff), random(0, 0xffff),
@@ -133,17 +150,26 @@ function init(args)
   math.randomseed(tonumber(args[3]))
   header_lines = " HTTP/1.1\r\nHost: " .. wrk.host .. ":" .. wrk.port .. "\r\n" .. args[4]
   read_path, distance = args[5], tonumber(args[6])
+  sending_s = tonumber(args[7])
+  -- These are global, so that `done` can read them from its own interpreter.
   sent_bytes, rejected, first_rejection = 0, 0, ""
+  unanswered, drained_us = 0, nil
 end
 
 function request()
+  if sending_s > 0 and is_probed then
+    began_s = began_s or now_s()
+    if is_draining then return "" end -- leaves the connection silent
+    unanswered = unanswered + 1
+  end
+  is_probed = true -- wrk only inspects the first request, and never sends it
   local text = drawn[random(#drawn)]()
   sent_bytes = sent_bytes + #text
   return text
 end
 
 -- wrk doesn't say which request a response belongs to, so it must pass the check of one of the kinds.
-function response(status, headers, body)
+local function check(status, headers, body)
   for is_expected in pairs(expected) do
     if is_expected(status, headers, body) then return end
   end
@@ -151,13 +177,28 @@ function response(status, headers, body)
   if rejected == 1 then first_rejection = status .. " " .. body:sub(1, 500) end
 end
 
+function response(status, headers, body)
+  check(status, headers, body)
+  if sending_s == 0 then return end
+  unanswered = unanswered - 1
+  local elapsed_s = now_s() - began_s
+  is_draining = elapsed_s >= sending_s
+  if is_draining and unanswered == 0 then
+    drained_us = math.floor(elapsed_s * 1e6)
+    wrk.thread:stop()
+    ffi.C.kill(ffi.C.getpid(), SIGINT) -- wakes wrk's main thread, which then calls `done`
+  end
+end
+
 -- One line that bench/loads/wrk.py reads; wrk's own report above it is for people.
 function done(summary, latency)
   local errors, rejection = summary.errors, the_thread:get("first_rejection")
+  local duration_us = the_thread:get("drained_us") or summary.duration
+  local timeouts = errors.timeout + the_thread:get("unanswered")
   io.write(format("RESULT requests=%d duration_us=%d p50_us=%d p99_us=%d rejected=%d ",
-    summary.requests, summary.duration, latency:percentile(50), latency:percentile(99),
+    summary.requests, duration_us, latency:percentile(50), latency:percentile(99),
     the_thread:get("rejected")))
   io.write(format("connect=%d read=%d write=%d timeout=%d bytes=%d\n", errors.connect, errors.read,
-    errors.write, errors.timeout, summary.bytes + the_thread:get("sent_bytes")))
+    errors.write, timeouts, summary.bytes + the_thread:get("sent_bytes")))
   if rejection ~= "" then io.write("REJECTION " .. rejection:gsub("%c", " ") .. "\n") end
 end

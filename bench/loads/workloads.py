@@ -1,6 +1,6 @@
 """The workloads of the comparison with PostgreSQL."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 BATCH_CONNECTIONS: Final = 8
@@ -17,50 +17,34 @@ class Workload:
     """What the clients send, and the state in which they find the system."""
 
     name: str
-    title: str
     requests: tuple[str, ...]
-    """The kinds of request in `requests.lua` to draw from. Empty for Arrow batches alone."""
+    """The kinds of request in `requests.lua` to draw from."""
     connections: int = 64
     items: int = 1
     """Transfers per batch, or 1."""
-    has_key: bool = False
     is_flushed: bool = False
-    """Whether the wallet's readers first flush all entries so far to segments."""
-    is_beside_arrow: bool = False
-    """Whether Arrow batches run meanwhile, at half the rate that they reached alone."""
-    peer_runs: str = ""
-    """The workload that the peer runs instead, if it can't run this one."""
-
-    @property
-    def compared_with(self) -> str:
-        """The name of the peer's workload."""
-        return self.peer_runs or self.name
+    """Whether the wallet's readers must have flushed the accounts' history to segments."""
 
 
-_MIX: Final = Workload(
-    "mix", "mix", (*["balance"] * 5, *["history"] * 2, "transfer", "purchase", "hold")
-)
-_HISTORY: Final = Workload("history", "history", ("history",))
+_MIX: Final = (*["balance"] * 5, *["history"] * 2, "transfer", "purchase", "hold")
 
 WORKLOADS: Final = {
     workload.name: workload
     for workload in (
-        Workload("balance", "balance", ("balance",)),
-        _HISTORY,
-        _MIX,
-        replace(_MIX, name="mix-keys", title="mix, API keys", has_key=True, peer_runs="mix"),
-        replace(_MIX, name="mix-8", title="mix, 8 connections", connections=8),
-        replace(_MIX, name="mix-alone", title="mix, one client", connections=1),
-        replace(_HISTORY, name="history-segments", title="history in segments", is_flushed=True),
-        replace(_MIX, name="mix-segments", title="mix, history in segments", is_flushed=True),
-        Workload("transfer", "transfer", ("transfer",)),
-        Workload("transfer-256", "transfer, 256 connections", ("transfer",), 256),
-        Workload("purchase", "purchase", ("purchase",)),
-        Workload("purchase-random", "purchase, random fee accounts", ("purchase_random_fees",)),
-        Workload("hold", "hold", ("hold",)),
-        Workload("json", "JSON batches", ("batch",), BATCH_CONNECTIONS, BATCH_ITEMS),
-        Workload("arrow", "Arrow batches", (), ARROW_CONNECTIONS, ARROW_ITEMS, peer_runs="json"),
-        Workload("beside-arrow", "transfer beside batches", ("transfer",), 8, is_beside_arrow=True),
+        Workload("balance", ("balance",)),
+        Workload("history", ("history",)),
+        Workload("mix", _MIX),
+        Workload("mix-8", _MIX, connections=8),
+        Workload("mix-alone", _MIX, connections=1),
+        Workload("history-segments", ("history",), is_flushed=True),
+        Workload("mix-segments", _MIX, is_flushed=True),
+        Workload("transfer-alone", ("transfer",), connections=1),
+        Workload("transfer", ("transfer",)),
+        Workload("transfer-256", ("transfer",), connections=256),
+        Workload("purchase", ("purchase",)),
+        Workload("purchase-random", ("purchase_random_fees",)),
+        Workload("hold", ("hold",)),
+        Workload("json", ("batch",), BATCH_CONNECTIONS, BATCH_ITEMS),
     )
 }
 """In the order in which they run: those that read history come before those that bury it."""

@@ -1,6 +1,7 @@
 """Runs a load generator, usually wrk, and parses its results."""
 
 import json
+import math
 import os
 import re
 import secrets
@@ -113,28 +114,35 @@ def run_wrk(
     requests: Sequence[str],
     *,
     connections: int,
-    seconds: int,
+    seconds: float,
     headers: Mapping[str, str] = MappingProxyType({}),
     path: str = "",
     crosses: bool = False,
+    drains: bool = False,
 ) -> LoadResult:
     """Send requests for some seconds, each of a kind drawn from `requests` (see `requests.lua`).
 
     A `read` gets `path`, with an account for {}. With `crosses`, payer and payee are from
     different lines of the file `accounts`, otherwise from the same line.
+
+    wrk normally runs for whole seconds, and then abandons the requests in progress. That would
+    waste much of a short load of batches. With `drains`, wrk stops sending after `seconds`, and the
+    load lasts until the last response.
     """
+    limit_s = math.ceil(seconds) + (REQUEST_TIMEOUT_SECONDS if drains else 0)
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     seed = secrets.randbits(48)  # the ids come from it, and no two loads may share one
     argv = [
         require_wrk(),
         "-t1",
         f"-c{connections}",
-        f"-d{seconds}",
+        f"-d{limit_s}",
         f"--timeout={REQUEST_TIMEOUT_SECONDS}",
         f"--script={SCRIPT}",
         base_url,
         "--",
         *(str(accounts), " ".join(requests), str(seed), lines, path, str(int(crosses))),
+        str(seconds if drains else 0),
     ]
     return parse_wrk(*run_program(argv))
 
@@ -148,12 +156,11 @@ def run_batches(
     connections: int,
     seconds: int,
     transfers: int = 0,
-    per_second: float = 0,
     is_payroll: bool = False,
     is_hot: bool = False,
     headers: Mapping[str, str] = MappingProxyType({}),
 ) -> LoadResult:
-    """Send Arrow batches back to back, or at `per_second` transfers per second.
+    """Send Arrow batches back to back.
 
     Stops after `seconds`, or after `transfers` if that is not 0.
     """
@@ -162,7 +169,6 @@ def run_batches(
         "connections": connections,
         "seconds": seconds,
         "transfers": transfers,
-        "per-second": per_second,
         "payroll": int(is_payroll),
         "hot": int(is_hot),
         "seed": seed,

@@ -38,7 +38,7 @@ PREWARM = """
 """
 
 HOW_TO_INSTALL = (
-    "PostgreSQL is not installed: the wallet runs alone and the ratio is missing.\n"
+    "PostgreSQL is not installed, so the wallet can't be compared with it.\n"
     "  Debian, Ubuntu:  apt install postgresql\n"
     "  elsewhere:       put the folder of initdb and postgres on PATH"
 )

@@ -1,151 +1,126 @@
-"""Turns the measurements of all rounds into medians, ratios and a table."""
+"""Turns the slices of all starts into rates, ratios with their errors, and tables."""
 
-import statistics
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from statistics import geometric_mean, median
 
-from bench.loads.workloads import WORKLOADS
+from bench.reports.estimates import is_tie, ratio_over_starts
 from bench.reports.plot import Row, row_plot
-from bench.rig.measurement import Measurement
-from bench.settings import BenchError
+from bench.rig.measurement import Slice
 
 PEER = "PostgreSQL"
 DISTURBANCE_MAX = 0.1
 """If other programs took a larger share of the CPU time, the run should be repeated."""
 
-SPEED_HEAD = (
-    "workload",
-    "system",
-    "per second",
-    "(min - max)",
-    "p50 ms",
-    "p99 ms",
-    "(worst)",
-    "ratio",
-)
-
 
 @dataclass(frozen=True)
 class Summary:
-    """The medians over all rounds for one subject and workload.
-
-    `ratio` is this subject's throughput relative to the peer's in the same round, so a temporary
-    slowdown of the machine affects both. It is the median over the rounds, or None without a peer.
-    """
+    """The figures of one subject and workload, over all starts."""
 
     subject: str
     workload: str
     per_second: float
-    slowest: float
-    fastest: float
+    """The geometric mean of the starts' rates, so that two subjects' rates give their ratio."""
     p50_ms: float
     p99_ms: float
-    worst_p99_ms: float
+    """The latencies are medians of the slices' percentiles."""
     ratio: float | None
+    """The rate relative to the first subject's, or None for the first subject itself."""
+    error: float | None
+    """The ratio's error at 95 % confidence, or None without a ratio or a second start."""
     cpu_us: dict[str, float]
+    """Per request or batched transfer, by group of processes. "load" is the load generator."""
+    pause_share: float
+    """The CPU time that the subject used between slices, relative to that in its own slices."""
+    waiting_share: float
+    """The share of the cores that the other subjects took during this subject's slices."""
+    elsewhere_share: float
+    """The share of the cores that the rest of the machine took during them."""
 
 
-def summarise(measurements: Sequence[Measurement], peer: str | None) -> list[Summary]:
-    """Summarise by workload, and within each in the order in which the subjects first appear."""
-    mixes_first = sorted(WORKLOADS, key=lambda name: not name.startswith("mix"))
-    cases: dict[str, dict[str, list[Measurement]]] = {name: {} for name in mixes_first}
-    for each in measurements:
-        cases.setdefault(each.workload, {}).setdefault(each.subject, []).append(each)
-    peers = {
-        (each.round, each.workload): each.per_second
-        for each in measurements
-        if each.subject == peer
-    }
-    return [
-        _summary(case, {} if subject == peer else peers)
-        for by_subject in cases.values()
-        for subject, case in by_subject.items()
-    ]
+def summarise(slices: Sequence[Slice], subjects: Sequence[str], cores: int) -> list[Summary]:
+    """Return a summary for each workload and subject, with ratios relative to the first subject."""
+    summaries: list[Summary] = []
+    for workload in dict.fromkeys(each.workload for each in slices):
+        of_workload = [each for each in slices if each.workload == workload]
+        summaries += (_summary(of_workload, name, subjects[0], cores) for name in subjects)
+    return summaries
 
 
-def _summary(case: Sequence[Measurement], peers: Mapping[tuple[int, str], float]) -> Summary:
-    speeds = [each.per_second for each in case]
-    ratios = [
-        each.per_second / peer
-        for each in case
-        if (peer := peers.get((each.round, each.compared_with)))
-    ]
-    groups = sorted({group for each in case for group in each.cpu_us})
+def _summary(slices: Sequence[Slice], subject: str, base: str, cores: int) -> Summary:
+    """Summarise one subject, given the slices of all subjects for one workload."""
+    own = [each for each in slices if each.subject == subject]
+    rates = _rates_by_start(own)
+    ratio, error = None, None
+    if subject != base:
+        base_rates = _rates_by_start([each for each in slices if each.subject == base])
+        ratio, error = ratio_over_starts([rates[start] / base_rates[start] for start in rates])
+    groups = {group for each in own for group in each.own_us}
+    used_us = {group: sum(each.own_us.get(group, 0) for each in own) for group in sorted(groups)}
+    own_us = sum(used_us.values())
+    used_us["load"] = sum(each.load_us for each in own)
+    units = sum(each.units for each in own)
+    available_us = cores * sum(each.seconds for each in own) * 1e6
     return Summary(
-        subject=case[0].subject,
-        workload=case[0].workload,
-        per_second=statistics.median(speeds),
-        slowest=min(speeds),
-        fastest=max(speeds),
-        p50_ms=statistics.median(each.p50_ms for each in case),
-        p99_ms=statistics.median(each.p99_ms for each in case),
-        worst_p99_ms=max(each.p99_ms for each in case),
-        ratio=round(statistics.median(ratios), 2) if ratios else None,
-        cpu_us={
-            group: statistics.median(each.cpu_us.get(group, 0.0) for each in case)
-            for group in groups
-        },
+        subject=subject,
+        workload=own[0].workload,
+        per_second=geometric_mean(rates.values()),
+        p50_ms=median(each.p50_ms for each in own),
+        p99_ms=median(each.p99_ms for each in own),
+        ratio=ratio,
+        error=error,
+        cpu_us={group: time_us / units for group, time_us in used_us.items()},
+        pause_share=sum(each.pause_us[subject] for each in slices) / max(1, own_us),
+        waiting_share=sum(each.waiting_us for each in own) / available_us,
+        elsewhere_share=max(0, sum(each.elsewhere_us for each in own)) / available_us,
     )
 
 
-def disturbance(summaries: Sequence[Summary]) -> float:
-    """Return the greatest share of "elsewhere" in the CPU time of a case, from 0 to 1."""
-    return max(each.cpu_us["elsewhere"] / sum(each.cpu_us.values()) for each in summaries)
+def _rates_by_start(slices: Sequence[Slice]) -> dict[int, float]:
+    """Return the rate of each start over all its slices, so that a stall counts in full."""
+    rates = {}
+    for start in {each.start for each in slices}:
+        of_start = [each for each in slices if each.start == start]
+        rates[start] = sum(each.units for each in of_start) / sum(each.seconds for each in of_start)
+    return rates
+
+
+def ratio_with_error(summary: Summary) -> str:
+    """Return a text such as "1.87 ± 0.08", which is empty for the first subject."""
+    if summary.ratio is None:
+        return ""
+    if summary.error is None:
+        return f"{summary.ratio:.2f}"
+    return f"{summary.ratio:.2f} ± {summary.error:.2f}"
+
+
+def outcome(summary: Summary) -> str:
+    """Return how the subject compares with the first one: "faster", "slower" or "tie"."""
+    if summary.ratio is None:
+        return ""
+    if summary.error is None:
+        return "unknown"
+    if is_tie(summary.ratio, summary.error):
+        return "tie"
+    return "faster" if summary.ratio > 1 else "slower"
 
 
 def speed_table(summaries: Sequence[Summary]) -> str:
-    """Return throughput, latencies and ratios, one line per case."""
-    return table(SPEED_HEAD, [speed_row(summary) for summary in summaries])
-
-
-def speed_row(summary: Summary) -> tuple[str, ...]:
-    """Return the texts under SPEED_HEAD."""
-    return (
-        summary.workload,
-        summary.subject,
-        f"{summary.per_second:,.0f}",
-        f"({summary.slowest:,.0f} - {summary.fastest:,.0f})",
-        f"{summary.p50_ms:.2f}",
-        f"{summary.p99_ms:.2f}",
-        f"({summary.worst_p99_ms:.2f})",
-        "" if summary.ratio is None else f"{summary.ratio:.2f}",
-    )
-
-
-def beside_the_peer(summaries: Sequence[Summary]) -> dict[str, list[Summary]]:
-    """Return for each workload that has ratios the peer's summary, followed by the wallets'."""
-    peers = {each.workload: each for each in summaries if each.subject == PEER}
-    rows: dict[str, list[Summary]] = {}
-    for each in summaries:
-        if each.ratio is not None:
-            peer = peers[WORKLOADS[each.workload].compared_with]
-            rows.setdefault(each.workload, [peer]).append(each)
-    if not rows:
-        raise BenchError("the newest run had no peer: install PostgreSQL, and run it again")
-    return rows
-
-
-def speed_text(summary: Summary) -> str:
-    """Return the throughput, followed by the ratio if there is one: "4,100 (1.52x)"."""
-    ratio = "" if summary.ratio is None else f" ({summary.ratio:.2f}\N{MULTIPLICATION SIGN})"
-    return f"{summary.per_second:,.0f}{ratio}"
-
-
-def speed_plot(summaries: Sequence[Summary], *, of_batches: bool) -> str:
-    """Plot each wallet's throughput relative to the peer's, for batches or for single requests.
-
-    The ratios of batches are so much greater that they need a scale of their own.
-    """
-    cases = beside_the_peer(summaries)
-    rows = [
-        Row(
-            WORKLOADS[name].title,
-            [(1 if each.ratio is None else each.ratio, speed_text(each)) for each in case],
+    """Return the rates, latencies and ratios, with one line for each workload and subject."""
+    head = ("workload", "system", "per second", "p50 ms", "p99 ms", "ratio, 95 %", "result")
+    rows = (
+        (
+            each.workload,
+            each.subject,
+            f"{each.per_second:,.0f}",
+            f"{each.p50_ms:.2f}",
+            f"{each.p99_ms:.2f}",
+            ratio_with_error(each),
+            outcome(each),
         )
-        for name, case in cases.items()
-        if (WORKLOADS[name].items > 1) == of_batches
-    ]
-    return row_plot(rows, [each.subject for each in next(iter(cases.values()))])
+        for each in summaries
+    )
+    return table(head, rows)
 
 
 def protocols_plot(summaries: Sequence[Summary]) -> str:
@@ -164,16 +139,20 @@ def protocols_plot(summaries: Sequence[Summary]) -> str:
     return row_plot(rows, list(dict.fromkeys(each.subject for each in summaries)))
 
 
-def cpu_cells(summaries: Sequence[Summary]) -> tuple[Sequence[str], list[Sequence[str]]]:
-    """Return CPU microseconds per request or batched transfer: the head, and a row per case."""
-    own = {group for summary in summaries for group in summary.cpu_us}
-    groups = [*sorted(own - {"load", "elsewhere"}), "load", "elsewhere"]
-    rows: list[Sequence[str]] = []
-    for summary in summaries:
-        used = summary.cpu_us
-        cells = (f"{used[group]:.1f}" if group in used else "" for group in groups)
-        rows.append((summary.workload, summary.subject, *cells))
-    return ("workload", "system", *groups), rows
+def cpu_table(summaries: Sequence[Summary]) -> str:
+    """Return where the CPU time went, with one line for each workload and subject."""
+    groups = [*sorted({group for each in summaries for group in each.cpu_us} - {"load"}), "load"]
+    rows = []
+    for each in summaries:
+        times = (f"{each.cpu_us[group]:.1f}" if group in each.cpu_us else "" for group in groups)
+        shares = (each.pause_share, each.waiting_share, each.elsewhere_share)
+        rows.append((each.workload, each.subject, *times, *(f"{share:.0%}" for share in shares)))
+    head = ("workload", "system", *groups, "in pauses", "waiting", "elsewhere")
+    return (
+        "CPU microseconds per request or batched transfer. The system used more in the pauses.\n"
+        "The last two columns are the cores' share for the waiting systems and for all else.\n"
+        f"{table(head, rows)}"
+    )
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -1,4 +1,4 @@
-"""Means and paired ratios, with their standard errors."""
+"""Means and paired ratios, with their errors."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -8,6 +8,13 @@ from typing import Final
 
 PAIRS_HEAD: Final = ("workload", "baseline", "this release", "paired ratio")
 LIVE_HEAD: Final = ("watched", "without subscribers", "with them", "paired ratio")
+TIE_DIFFERENCE_MAX: Final = 0.05
+"""A ratio this close to 1 is a tie however small its error, because the method has biases too."""
+_STUDENT_T: Final = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228)
+"""The 97.5th percentile of Student's t distribution, for 1 to 10 degrees of freedom.
+
+More samples use the last value, which overstates their error by at most 14 %.
+"""
 
 
 @dataclass(frozen=True)
@@ -53,6 +60,29 @@ def ratio_text(before: Sequence[float], after: Sequence[float]) -> str:
     if len(logs) == 1:
         return f"{ratio:.2f}"
     return f"{ratio:.2f} ± {ratio * _standard_error(logs):.2f}"
+
+
+def ratio_over_starts(ratios: Sequence[float]) -> tuple[float, float | None]:
+    """Return the geometric mean of one ratio per start, and its error at 95 % confidence.
+
+    The slices of one start share their processes and files, so only whole starts are independent
+    samples. The interval is Student's, on the logarithms, and the error is its wider side. A single
+    start has no error.
+
+    >>> "%.2f ± %.2f" % ratio_over_starts([1.87, 1.86, 1.75])
+    '1.83 ± 0.17'
+    """
+    ratio = geometric_mean(ratios)
+    if len(ratios) == 1:
+        return ratio, None
+    degrees = min(len(ratios) - 1, len(_STUDENT_T))
+    log_error = _STUDENT_T[degrees - 1] * _standard_error([log(each) for each in ratios])
+    return ratio, ratio * (exp(log_error) - 1)
+
+
+def is_tie(ratio: float, error: float) -> bool:
+    """Return whether a ratio is within its error of 1, or within TIE_DIFFERENCE_MAX."""
+    return abs(ratio - 1) <= max(error, TIE_DIFFERENCE_MAX)
 
 
 def _standard_error(samples: Sequence[float]) -> float:

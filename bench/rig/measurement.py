@@ -1,198 +1,212 @@
-"""Measure one system: start it, open accounts, give them a history, load it, and stop it."""
+"""One start of a comparison: run all systems at once, and load one at a time in short slices.
 
+A system may go on working after its slice: the wallet flushes and backs up, and PostgreSQL vacuums.
+The next slice therefore waits until every system is idle. Each slice records the CPU time that the
+systems used in that pause, and what the waiting systems used during the slice itself.
+"""
+
+import os
+import random
 import tempfile
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
-from itertools import count
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 from bench.loads import accounts
-from bench.loads.workloads import ARROW_CONNECTIONS, ARROW_ITEMS, WORKLOADS, Workload
-from bench.loads.wrk import LoadResult, run_batches, run_wrk
+from bench.loads.workloads import Workload
+from bench.loads.wrk import LoadResult, run_wrk
 from bench.rig.cpu import group_times, machine_busy_us
-from bench.rig.monitor import settle
 from bench.rig.processes import Running
 from bench.rig.segments import Segments
+from bench.rig.slices import shuffled_rounds
 from bench.settings import Settings
+
+WARM_UP_SECONDS: Final = 0.25
+"""Each system runs each workload for this long before the first measured slice."""
+IDLE_SECONDS: Final = 0.2
+IDLE_CORES: Final = 0.2
+"""A system is idle if it has used less than IDLE_CORES for IDLE_SECONDS."""
+PAUSE_POLLS_MAX: Final = 15
+"""Work that outlasts this many times IDLE_SECONDS counts in the next slice's `waiting_us`."""
 
 
 @dataclass(frozen=True)
 class Subject:
-    """A system that can be started on an empty folder, and the workloads to run against it."""
+    """A system that can be started on an empty folder."""
 
     name: str
     start: Callable[[Path], AbstractContextManager[Running]]
-    workloads: Sequence[Workload]
     partitions: int = 1
     """If above 1, payers and payees are chosen by partition instead of among all accounts."""
     crosses: bool = False
     """Whether they are then from different partitions or from the same one."""
+    tidy: Callable[[Path], None] | None = None
+    """Is called with the system's folder once the accounts have their history."""
 
 
 @dataclass(frozen=True)
-class Measurement:
-    """The result of one load. Its unit is a request, or a transfer if the requests are batches."""
+class Slice:
+    """The result of one short load on one system. CPU times are in microseconds."""
 
     subject: str
     workload: str
-    compared_with: str
-    round: int
-    per_second: float
+    start: int
+    units: int
+    """Completed requests, or transfers if the requests are batches."""
+    seconds: float
     p50_ms: float
     p99_ms: float
-    cpu_us: dict[str, float]
-    """By group of processes. "load" is the load generator, and "elsewhere" is what the machine
-    spent on anything else: the kernel's own threads, and whatever disturbed the run.
-    """
+    own_us: Mapping[str, int]
+    """What the loaded system used, by group of processes."""
+    load_us: int
+    """What the load generator used."""
+    waiting_us: int
+    """What the other systems used during the slice."""
+    elsewhere_us: int
+    """What the rest of the machine used: kernel threads, and whatever disturbed the run."""
+    pause_us: Mapping[str, int]
+    """What each system used in the pause after the slice, by its name."""
+
+    @property
+    def per_second(self) -> float:
+        return self.units / self.seconds
 
 
-def measure(
-    subject: Subject, settings: Settings, round_number: int, versions: dict[str, str]
-) -> list[Measurement]:
-    """Start the subject in a fresh folder, run its workloads in order, and stop it.
+@dataclass(frozen=True)
+class _System:
+    """A running subject, and the file of accounts that its loads use."""
 
-    Adds its servers' versions to `versions`. Raises BenchError if any request failed or the
+    subject: Subject
+    running: Running
+    accounts_path: Path
+
+    def load(self, workload: Workload, seconds: float) -> LoadResult:
+        result = run_wrk(
+            self.running.base_url,
+            self.accounts_path,
+            workload.requests,
+            connections=workload.connections,
+            seconds=seconds,
+            crosses=self.subject.crosses,
+            drains=True,
+        )
+        result.require_success(f"{self.subject.name}, {workload.name}")
+        return result
+
+    def cpu_us(self) -> dict[str, int]:
+        return group_times(self.running.root_pids, self.running.label)
+
+
+def measure_start(
+    subjects: Sequence[Subject],
+    workloads: Sequence[Workload],
+    settings: Settings,
+    start: int,
+    versions: dict[str, str],
+) -> list[Slice]:
+    """Start all subjects in fresh folders, run the workloads in order, and stop the subjects.
+
+    Add the servers' versions to `versions`. Raise BenchError if a request fails, or if a system's
     balances don't sum to zero afterwards.
     """
+    ids = accounts.account_ids(settings.accounts)
+    needs_history = any("history" in workload.requests for workload in workloads)
+    slices: list[Slice] = []
+    with ExitStack() as stack:
+        systems = [
+            stack.enter_context(_prepared(subject, ids, settings, needs_history=needs_history))
+            for subject in random.sample(subjects, len(subjects))
+        ]
+        os.sync()  # or the kernel would write the prepared files during some slice
+        for system in systems:
+            versions.update(system.running.versions)
+            print(f"  {system.subject.name} runs under process {system.running.root_pids[0]}")
+        unflushed = [each for each in systems if each.running.monitor_url]  # only wallets flush
+        for workload in workloads:
+            print(f"  {workload.name}", flush=True)
+            while workload.is_flushed and unflushed:
+                Segments(unflushed.pop().running).flush()
+            for system in systems:
+                system.load(workload, WARM_UP_SECONDS)
+            _pause(systems)
+            loads = [partial(_slice, each, systems, workload, settings, start) for each in systems]
+            for results in shuffled_rounds(loads, settings.rounds):
+                slices += results
+        for system in systems:
+            accounts.check_sum_is_zero(system.running.base_url, ids)
+    return slices
+
+
+@contextmanager
+def _prepared(
+    subject: Subject, ids: list[str], settings: Settings, *, needs_history: bool
+) -> Iterator[_System]:
+    """Start a subject in a fresh folder, open the accounts, and warm the subject up."""
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as name,
         subject.start(Path(name)) as running,
         # Beside the subject's folder, which may belong to another user by now.
         tempfile.NamedTemporaryFile("w", suffix=".txt", dir=settings.folder) as file,
     ):
-        versions.update(running.versions)
-        url, headers = running.base_url, running.headers
-        ids = accounts.account_ids(settings.accounts)
-        accounts.open_accounts(url, ids, headers)
+        system = _System(subject, running, Path(file.name))
+        accounts.open_accounts(running.base_url, ids)
         accounts.write_accounts(Path(file.name), accounts.by_partition(ids, subject.partitions))
-        loads = _Loads(running, Path(file.name), subject, settings, round_number)
-        loads.warm_up()
-        if any("history" in workload.requests for workload in subject.workloads):
-            accounts.write_all(url, accounts.history(ids), headers)
-        measured = [loads.measure(workload) for workload in subject.workloads]
-        accounts.check_sum_is_zero(url, ids, headers)
-        return measured
+        system.load(Workload("warm-up", ("transfer", "balance")), WARM_UP_SECONDS)
+        if needs_history:
+            accounts.write_all(running.base_url, accounts.history(ids))
+        if subject.tidy is not None:
+            subject.tidy(Path(name))
+        yield system
 
 
-class _Loads:
-    """Runs loads against one running subject."""
-
-    def __init__(
-        self, running: Running, path: Path, subject: Subject, settings: Settings, round_number: int
-    ) -> None:
-        self._running = running
-        self._path = path
-        self._subject = subject
-        self._settings = settings
-        self._round = round_number
-        self._seeds = count(1)
-        self._is_wallet = bool(running.monitor_url)
-        self._segments = Segments(running)
-        self._arrow_per_second = 0.0
-
-    def warm_up(self) -> None:
-        """Send transfers and balance reads, without measuring them."""
-        if seconds := self._settings.warmup_seconds:
-            warm_up = Workload("warm-up", "warm-up", ("transfer", "balance"))
-            self._requests(warm_up, seconds).require_success(f"{self._subject.name}, warm-up")
-
-    def measure(self, workload: Workload) -> Measurement:
-        """Bring the subject into the state that the workload needs, and measure the workload."""
-        if workload.is_beside_arrow and not self._arrow_per_second:
-            self.measure(WORKLOADS["arrow"])
-        if self._is_wallet:
-            settle(self._running.monitor_url)  # the previous load left requests in progress
-            if workload.is_flushed:
-                self._segments.flush()
-        print(f"  {workload.name} (under process {self._running.root_pids[0]})", flush=True)
-        if workload.requests:
-            return self._measured(workload)[0]
-        ids = self._path.read_text().split()
-        before = self._balances(len(ids))
-        measurement, result = self._measured(workload)
-        accounts.check_books(ids, before, self._balances(len(ids)), result.moved_minor)
-        self._arrow_per_second = measurement.per_second
-        return measurement
-
-    def _balances(self, number: int) -> list[int]:
-        """Return the balances of the load's accounts, which sort before the filler accounts."""
-        return accounts.list_balances(self._running.base_url, self._running.headers)[:number]
-
-    def _measured(self, workload: Workload) -> tuple[Measurement, LoadResult]:
-        before = group_times(self._running.root_pids, self._running.label)
-        busy_before_us = machine_busy_us()
-        results = self._load(workload)
-        busy_us = machine_busy_us() - busy_before_us
-        after = group_times(self._running.root_pids, self._running.label)
-        for each in results:
-            each.require_success(f"{self._subject.name}, {workload.name}")
-        result = results[0]
-        measurement = Measurement(
-            subject=self._subject.name,
-            workload=workload.name,
-            compared_with=workload.compared_with,
-            round=self._round,
-            per_second=round(result.per_second * workload.items, 1),
-            p50_ms=result.p50_us / 1000,
-            p99_ms=result.p99_us / 1000,
-            cpu_us=cpu_per_unit(
-                before,
-                after,
-                busy_us=busy_us,
-                wrk_cpu_us=sum(each.wrk_cpu_us for each in results),
-                units=result.requests * workload.items
-                + sum(each.requests * ARROW_ITEMS for each in results[1:]),
-            ),
-        )
-        return measurement, result
-
-    def _load(self, workload: Workload) -> list[LoadResult]:
-        """Return the workload's result, followed by that of the batches beside it, if any."""
-        if not workload.requests:
-            return [self._arrow(transfers=self._settings.transfers)]
-        if not workload.is_beside_arrow:
-            return [self._requests(workload, self._settings.seconds)]
-        with ThreadPoolExecutor(1) as beside:
-            batches = beside.submit(self._arrow, per_second=self._arrow_per_second / 2)
-            return [self._requests(workload, self._settings.seconds), batches.result()]
-
-    def _requests(self, workload: Workload, seconds: int) -> LoadResult:
-        return run_wrk(
-            self._running.base_url,
-            self._path,
-            workload.requests,
-            connections=workload.connections,
-            seconds=seconds,
-            headers=self._running.headers,
-            crosses=self._subject.crosses,
-        )
-
-    def _arrow(self, *, transfers: int = 0, per_second: float = 0) -> LoadResult:
-        return run_batches(
-            self._running.base_url,
-            self._path,
-            seed=next(self._seeds),
-            items=ARROW_ITEMS,
-            connections=ARROW_CONNECTIONS,
-            seconds=self._settings.seconds,
-            transfers=transfers,
-            per_second=per_second,
-            headers=self._running.headers,
-        )
+def _slice(
+    system: _System, systems: Sequence[_System], workload: Workload, settings: Settings, start: int
+) -> Slice:
+    """Load one of the systems, and then wait until all are idle."""
+    name = system.subject.name
+    all_before_us = _total_us(systems)
+    own_before_us = system.cpu_us()
+    busy_before_us = machine_busy_us()
+    result = system.load(workload, settings.seconds)
+    busy_us = machine_busy_us() - busy_before_us
+    own_us = _increase(own_before_us, system.cpu_us())
+    all_us = _increase(all_before_us, _total_us(systems))
+    return Slice(
+        subject=name,
+        workload=workload.name,
+        start=start,
+        units=result.requests * workload.items,
+        seconds=result.seconds,
+        p50_ms=result.p50_us / 1000,
+        p99_ms=result.p99_us / 1000,
+        own_us=own_us,
+        load_us=result.wrk_cpu_us,
+        waiting_us=sum(all_us.values()) - all_us[name],
+        elsewhere_us=busy_us - sum(all_us.values()) - result.wrk_cpu_us,
+        pause_us=_pause(systems),
+    )
 
 
-def cpu_per_unit(
-    before: dict[str, int],
-    after: dict[str, int],
-    *,
-    busy_us: int,
-    wrk_cpu_us: int,
-    units: int,
-) -> dict[str, float]:
-    """Return each group's CPU time per request or transfer of a load, in microseconds."""
-    used_us = {group: time_us - before.get(group, 0) for group, time_us in after.items()}
-    used_us["load"] = wrk_cpu_us
-    used_us["elsewhere"] = max(0, busy_us - sum(used_us.values()))
-    return {group: round(time / max(1, units), 1) for group, time in used_us.items()}
+def _pause(systems: Sequence[_System]) -> dict[str, int]:
+    """Wait until every system is idle. Return the CPU time that each has used meanwhile."""
+    first_us = _total_us(systems)
+    latest_us = first_us
+    for _ in range(PAUSE_POLLS_MAX):
+        time.sleep(IDLE_SECONDS)
+        earlier_us = latest_us
+        latest_us = _total_us(systems)
+        if max(_increase(earlier_us, latest_us).values()) < IDLE_CORES * IDLE_SECONDS * 1e6:
+            break
+    return _increase(first_us, latest_us)
+
+
+def _total_us(systems: Sequence[_System]) -> dict[str, int]:
+    return {each.subject.name: sum(each.cpu_us().values()) for each in systems}
+
+
+def _increase(before: Mapping[str, int], after: Mapping[str, int]) -> dict[str, int]:
+    return {name: value - before.get(name, 0) for name, value in after.items()}

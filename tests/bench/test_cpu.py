@@ -16,7 +16,6 @@ from bench.rig.cpu import (
     parse_stat,
     used_us,
 )
-from bench.rig.measurement import cpu_per_unit
 from bench.rig.wallet import role_of
 from tests.support.platforms import needs_linux
 
@@ -68,17 +67,6 @@ sys.stdin.read()
         child.stdout.readline()
         assert used_us(child.pid) >= 200_000 - 2 * US_PER_TICK
         child.communicate()
-
-
-def test_cpu_per_unit_divides_what_a_load_used() -> None:
-    used = cpu_per_unit(
-        {"proxy": 5_000_000},
-        {"proxy": 5_060_000, "late": 10_000},
-        busy_us=100_000,
-        wrk_cpu_us=20_000,
-        units=1_000,
-    )
-    assert used == {"proxy": 60.0, "late": 10.0, "load": 20.0, "elsewhere": 10.0}
 
 
 def test_processes_are_named_by_their_command_lines() -> None:

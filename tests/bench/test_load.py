@@ -1,9 +1,16 @@
 """The results that are read from wrk's output."""
 
-import pytest
+import asyncio
+import shutil
+from pathlib import Path
 
-from bench.loads.wrk import parse_wrk
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from bench.loads.wrk import LoadResult, parse_wrk, run_wrk
 from bench.settings import BenchError
+from tests.support.platforms import needs_linux
 
 OUTPUT = """\
 Running 8s test @ http://127.0.0.1:8080
@@ -37,3 +44,27 @@ def test_the_first_rejection_is_kept() -> None:
 def test_output_without_a_result_is_an_error_that_shows_it() -> None:
     with pytest.raises(BenchError, match="unable to connect"):
         parse_wrk("unable to connect to 127.0.0.1:1 Connection refused", 0)
+
+
+@needs_linux("the number of its monotonic clock")
+@pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
+def test_a_load_that_drains_abandons_no_request(tmp_path: Path) -> None:
+    accounts = tmp_path / "accounts.txt"
+    accounts.write_text("ann bob\n")
+    received = []
+
+    async def respond_slowly(request: web.BaseRequest) -> web.Response:
+        received.append(request.path)
+        await asyncio.sleep(0.15)
+        return web.Response(status=201)
+
+    async def load() -> LoadResult:
+        async with RawTestServer(respond_slowly) as server:
+            url = str(server.make_url("/"))
+            return await asyncio.to_thread(
+                run_wrk, url, accounts, ["transfer"], connections=4, seconds=0.2, drains=True
+            )
+
+    result = asyncio.run(load())
+    assert result.failures == 0
+    assert result.requests == len(received) >= 4

@@ -1,102 +1,96 @@
-"""The report: medians over rounds, ratios within a round, aligned tables."""
+"""The report: ratios within a start, errors between starts, ties, and aligned tables."""
+
+import random
+from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
-from bench.loads.workloads import WORKLOADS
 from bench.loads.wrk import LoadResult
 from bench.reports.comparison import (
     PEER,
-    disturbance,
-    speed_plot,
+    Summary,
+    outcome,
+    ratio_with_error,
     speed_table,
     summarise,
     table,
 )
+from bench.reports.estimates import ratio_over_starts
 from bench.reports.fairness import Sample, fairness_row, impact_of
-from bench.rig.measurement import Measurement
-from bench.settings import BenchError
+from tests.bench.slices import WALLET, slices_of
 
 
-def measured(
-    subject: str, round_number: int, speed: float, workload: str = "transfer", **cpu: float
-) -> Measurement:
-    return Measurement(
-        subject=subject,
-        workload=workload,
-        compared_with=WORKLOADS[workload].compared_with,
-        round=round_number,
-        per_second=speed,
-        p50_ms=speed / 1000,
-        p99_ms=speed / 100,
-        cpu_us=cpu,
-    )
+def compared(wallet: Sequence[Sequence[int]], peer: Sequence[Sequence[int]]) -> list[Summary]:
+    return summarise(slices_of(WALLET, wallet) + slices_of(PEER, peer), [PEER, WALLET], cores=2)
 
 
-def test_a_case_is_the_median_of_its_rounds() -> None:
-    rounds = [measured("wallet", 1, 900), measured("wallet", 2, 100), measured("wallet", 3, 500)]
-    (case,) = summarise(rounds, None)
-    assert case.per_second == 500
-    assert (case.slowest, case.fastest) == (100, 900)
-    assert (case.p50_ms, case.p99_ms) == (0.5, 5.0)
-    assert case.ratio is None
+def test_a_machine_that_slows_down_between_starts_changes_no_ratio() -> None:
+    peer, wallet = compared([[8_000], [2_000]], [[4_000], [1_000]])
+    assert ratio_with_error(wallet) == "2.00 ± 0.00"
+    assert (wallet.per_second, peer.per_second) == pytest.approx((4_000, 2_000))
+    assert (ratio_with_error(peer), outcome(peer)) == ("", "")
 
 
-def test_the_ratio_compares_within_a_round() -> None:
-    """A machine that is half as fast in one round changes no ratio."""
-    rounds = [
-        measured("wallet", 1, 10_000),
-        measured("peer", 1, 5_000),
-        measured("wallet", 2, 4_000),
-        measured("peer", 2, 2_000),
-        measured("wallet", 3, 9_000),
-        measured("peer", 3, 3_000),
+def test_more_slices_do_not_hide_the_spread_between_starts() -> None:
+    for slices in 1, 100:
+        rates = [[rate] * slices for rate in (1_870, 1_860, 1_750)]
+        _, wallet = compared(rates, [[1_000] * slices] * 3)
+        assert ratio_with_error(wallet) == "1.83 ± 0.17"
+
+
+def test_a_stall_in_one_slice_counts_in_full() -> None:
+    _, wallet = compared([[1_000, 1_000, 100]], [[1_000] * 3])
+    assert wallet.ratio == pytest.approx(0.7)
+
+
+@pytest.mark.parametrize("starts", [2, 3, 4, 5, 6, 7, 8, 11])
+def test_the_error_covers_the_true_ratio_in_95_of_100_runs(starts: int) -> None:
+    rng = random.Random(starts)
+    covered = 0
+    for _ in range(2_000):
+        ratios = [2 * rng.lognormvariate(0, 0.01) for _ in range(starts)]
+        ratio, error = ratio_over_starts(ratios)
+        assert error is not None
+        covered += abs(ratio - 2) <= error
+    assert 0.935 < covered / 2_000 < 0.965
+
+
+@pytest.mark.parametrize(
+    ("rates", "expected"),
+    [
+        ((1_200, 1_210, 1_190), "faster"),
+        ((800, 810, 790), "slower"),
+        ((1_000, 1_200, 1_400), "tie"),  # 1.19, but the starts disagree
+        ((600, 800, 1_000), "tie"),
+        ((1_040, 1_040, 1_040), "tie"),  # the starts agree, but the difference is too small
+        ((960, 960, 960), "tie"),
+        ((1_060, 1_060, 1_060), "faster"),
+        ((5_000,), "unknown"),  # one start has no spread
+    ],
+)
+def test_only_a_clear_difference_has_a_winner(rates: Sequence[int], expected: str) -> None:
+    _, wallet = compared([[rate] for rate in rates], [[1_000]] * len(rates))
+    assert outcome(wallet) == expected
+
+
+def test_work_outside_a_systems_own_slices_is_reported() -> None:
+    (ours,) = slices_of(WALLET, [[1_000]])
+    (theirs,) = slices_of(PEER, [[1_000]])
+    ours = replace(ours, pause_us={WALLET: 200_000, PEER: 0}, elsewhere_us=600_000)
+    theirs = replace(theirs, pause_us={WALLET: 100_000, PEER: 50_000}, waiting_us=400_000)
+    peer, wallet = summarise([ours, theirs], [PEER, WALLET], cores=2)
+    assert wallet.cpu_us == {"server": 1_000, "load": 100}
+    assert (wallet.pause_share, wallet.waiting_share, wallet.elsewhere_share) == (0.3, 0, 0.3)
+    assert (peer.pause_share, peer.waiting_share, peer.elsewhere_share) == (0.05, 0.2, 0)
+
+
+def test_the_speed_table_shows_each_ratio_with_its_error() -> None:
+    assert speed_table(compared([[900], [910]], [[400], [400]])).splitlines() == [
+        "workload       system  per second  p50 ms  p99 ms  ratio, 95 %  result",
+        "transfer   PostgreSQL         400    2.00    9.00",
+        "transfer  1 partition         905    2.00    9.00  2.26 ± 0.16  faster",
     ]
-    wallet, peer = summarise(rounds, "peer")
-    assert wallet.ratio == 2.0
-    assert peer.ratio is None
-
-
-def test_a_group_that_is_missing_in_a_round_used_nothing_there() -> None:
-    rounds = [
-        measured("wallet", 1, 1, writer=10.0),
-        measured("wallet", 2, 1),
-        measured("wallet", 3, 1),
-    ]
-    (case,) = summarise(rounds, None)
-    assert case.cpu_us == {"writer": 0.0}
-
-
-def test_the_disturbance_is_that_of_the_worst_case() -> None:
-    rounds = [
-        measured("wallet", 1, 1, writer=90.0, elsewhere=10.0),
-        measured("peer", 1, 1, web=60.0, elsewhere=40.0),
-    ]
-    assert disturbance(summarise(rounds, "peer")) == 0.4
-
-
-def test_the_speed_table_shows_medians_and_the_ratio() -> None:
-    rounds = [measured("wallet", 1, 900), measured("peer", 1, 400)]
-    assert speed_table(summarise(rounds, "peer")).splitlines() == [
-        "workload  system  per second  (min - max)  p50 ms  p99 ms  (worst)  ratio",
-        "transfer  wallet         900  (900 - 900)    0.90    9.00   (9.00)   2.25",
-        "transfer    peer         400  (400 - 400)    0.40    4.00   (4.00)",
-    ]
-
-
-def test_the_plots_show_wins_and_losses_beside_the_peers_workload_of_that_kind() -> None:
-    speeds = {"transfer": 9_000, "mix-keys": 2_000, "json": 40_000, "arrow": 1_000_000}
-    wallet = [measured("wallet", 1, speed, name) for name, speed in speeds.items()]
-    speeds = {"transfer": 6_000, "mix": 8_000, "json": 20_000}
-    peer = [measured(PEER, 1, speed, name) for name, speed in speeds.items()]
-    summaries = summarise([*peer, *wallet], PEER)
-    requests, batches = (speed_plot(summaries, of_batches=each) for each in (False, True))
-    texts = (">8,000<", ">2,000 (0.25", ">6,000<", ">9,000 (1.50")
-    assert sorted(texts, key=requests.index) == list(texts)
-    assert ">40,000 (2.00" in batches
-    assert ">1,000,000 (50.00" in batches
-    assert batches.count(">20,000<") == 2
-    with pytest.raises(BenchError, match="PostgreSQL"):
-        speed_plot(summarise(wallet, None), of_batches=False)
 
 
 def test_fairness_shows_the_slowest_requests_and_counts_503_and_504() -> None:
