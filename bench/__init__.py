@@ -1,1 +1,38 @@
-"""Benchmarks: the wallet and its peers under the same load, on one machine."""
+"""Benchmarks of the wallet, and of the systems with which it is compared, on one machine.
+
+bench/README.md explains how to run them, and docs/benchmarks.md has the results. All benchmarks are
+built from these parts:
+
+    settings       the settings, from `BENCH_*` variables
+    rig/           starts, measures and stops the systems under test
+    loads/         generates the requests
+    peers/         the PostgreSQL ledger with which the wallet is compared
+    comparison     measures several systems in turn, under the same load
+    reports/       turns measurements into tables and plots
+
+Each of the other modules is a program, such as `python -m bench.latency`. It measures:
+
+    __main__       the wallet against PostgreSQL
+    million/       a whole wallet under Arrow batches
+    group/         one group of a large wallet, under its share of the load
+    latency        the highest rate that keeps the p99 under 100 ms
+    cost           the CPU instructions of a request
+    paired         the gain over another release
+    clients        the clients, with and without `coalesce`
+    large_batches  Arrow requests of each size
+    contention     what short funds and hot accounts cost a batch
+    live           what subscribers of live balances cost a batch
+    sharding       what partitions cost
+    coordination   what each commit protocol costs
+    cluster        what three replicas cost
+    zones          the round trips between zones
+    scale          whether more machines carry more transfers
+    history        what it costs to keep, query and reread the past
+    recovery       a restore, a start on an empty disk, a split and an audit
+    fairness       what one client's expensive reads do to another client
+    memory         each process's peak memory while a client is hostile
+
+One program measures nothing:
+
+    document       writes the latest results into the documents
+"""

@@ -1,44 +1,63 @@
 """Deterministic simulation testing of the whole wallet, in the style of FoundationDB.
 
-The real writers, readers, proxies (without HTTP), backup service and copiers run on an event loop
-in virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
-messages. Processes are crashed, stopped, paused, isolated and replaced, the broker crashes, and
-clocks are skewed and jump. About two runs in three split the wallet, and one in four does so twice.
-Exceptions are raised at random statements of the server, and random file operations fail, also
-while a process shuts down. Afterwards every process must work again without an operator.
-A queue's only server is isolated or paused, and returns with its old copy and delayed commands.
-In half of the runs, one writer, one reader and one proxy stay out after the other faults, and the
-wallet must make progress without them. In some runs, a hostile caller then tries to keep
-transactions unfinished, and each must end within its bound.
-Nearly half of the runs end in a disaster, and restore the backup as it was at a random moment.
-All randomness derives from one seed, and the same seed produces byte-identical journals.
+Some bugs need a rare coincidence, such as a writer that crashes just after Ann's debit is stored,
+while the message with Bob's credit is lost. The simulation provokes such coincidences, and can
+repeat each one: all randomness derives from one *seed*, and the same seed produces byte-identical
+journals. `make sim` runs a range of seeds.
 
-    loop            virtual time; a hang is an error
-    broker/         the in-memory broker; the tests use it too, so this module imports nothing
-    network_model   message delay and loss
-    fault_schedule  injected faults
-    errors/         exceptions and failed file operations inside the processes
-    queue_outage    the one fault that outlasts `final_at`
-    splits          which partitions a wallet has in turn, and the operator who splits it
-    threads         background file work, with crash points
-    world           the broker, the processes and their supervisor
-    processes       writers, readers and proxies
-    backup/         the backup service, its copiers and location, their checks, and the disaster
-    clients/        send transfers, batches, transactions and holds; follow balances and the feed
-    audit/          a naive model that checks every event, and keeps its own books
-    checks/         compare responses, queries, searches, live changes and processes with the books
-                    `liveness` expects progress while processes stay out
-                    `progress` expects every process to work once the faults are over
-    cases           hard cases that must be covered
+A run uses the real writers, readers, proxies (without HTTP), backup service and copiers. They share
+an event loop in virtual time, and an in-memory JetStream. Some runs use one writer process for all
+partitions, as a small deployment does. Others use several, so that the messages between partitions
+are dropped and delayed too.
+
+An *auditor* sees every message as soon as it is durable, before any process does. It knows the
+contracts and the specification of the commit protocols, but none of the writer's code. A failed
+check ends the run, and prints the seed with the end of the run's trace.
+
+Runs meet these faults:
+
+- The network drops, duplicates, delays and reorders messages.
+- Processes are crashed, stopped, paused, isolated and replaced, and the broker crashes.
+- Clocks are skewed, and jump.
+- Random statements of the server raise exceptions, and random file operations fail, even while a
+  process shuts down. Afterwards, every process must work again without an operator.
+- The only server of a queue is isolated or paused, and returns with its old copy of the queue and
+  with delayed commands.
+- About two runs in three split the wallet, and one in four does so twice.
+- In half of the runs, one writer, one reader and one proxy stay out after the other faults have
+  ended, and the wallet must make progress without them.
+- In some runs, a hostile caller then tries to keep transactions unfinished. Each of them must still
+  end within its time limit.
+- Nearly half of the runs end in a disaster, and restore the backup as it was at a random moment.
+
+Start with these modules:
+
     run             runs one seed
+    world           the broker, the processes and their supervisor
+    processes       the writers, readers and proxies
+    clients/        send payments and holds, and follow balances and the event feed
+    audit/          the auditor, a naive model that checks every event and keeps its own books
+    checks/         compare what clients receive and processes keep with those books
+    loop            the event loop in virtual time, in which a hang is an error
+    broker/         the in-memory broker
+
+These inject the faults:
+
+    fault_schedule  which faults a run has, and when
+    network_model   the delay and loss of messages
+    errors/         exceptions and failed file operations inside the processes
+    threads         background file work, with points at which the process can crash
+    queue_outage    the one fault that outlasts a request's last deadline, `final_at`
+    splits          the operator who splits the wallet, and the partitions that result
+    backup/         the backup's processes and location, their checks, and the disaster
+
+These report on runs:
+
     trace           the log that a failed run prints
+    cases           the hard cases that the runs must reach
     report          summarises many seeds
     __main__        runs many seeds
 
-The auditor sees every message as soon as it is durable, before any process does. It knows the
-contracts and the specification of the commit protocols, but none of the writer's code. A
-failed check ends the run and prints the seed with the end of its trace.
-
-Some runs use one writer process for all partitions, as a small deployment does. Others use several,
-so that cross-partition steps are dropped and delayed too.
+Ordinary tests use `simulation.broker` too. This file imports nothing, so that they don't load the
+rest of the simulation.
 """

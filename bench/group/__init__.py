@@ -1,11 +1,28 @@
 """Measures one group of a large wallet under its full share of the load (weak scaling).
 
-- `load`: the wallet's requests, and the share of each that reaches the group
-- `services`: the group's real processes, on real NATS servers
-- `peers`: the other groups and the proxies, which the benchmark plays
-- `pace`: sends a stage its share on a schedule, and then as much as it takes
-- `progress`: computes a stage's limit, backlog and latency
-- `stages`: measures those of `writer`, `followers`, `backup`, `proxy` and `route` in turn
-- `sizes`: the writer's limit and the latencies, by the size of a request
-- `check`: compares the played peers with real ones
+A wallet of 64 groups doesn't fit on one machine, but one group does. So the benchmark runs one
+group's real processes, and plays all other groups and the proxies itself. It measures one *stage*
+of a payment's path at a time.
+
+    __main__   `make group`
+    options    the command line
+    load       the wallet's requests, and the share of each that reaches the group
+    services   the group's real processes, on real NATS servers
+    peers      the other groups and the proxies, which the benchmark plays
+    pace       sends a stage its share on a schedule, and then as much as the stage can take
+    progress   computes a stage's limit, backlog and latency
+    stages     measures the stages in turn
+
+These are the stages:
+
+    writer     the leading writer
+    followers  the processes that consume the writer's journal
+    backup     the backup service and the group's copier
+    proxy      a proxy that gets whole Arrow requests
+    route      the connection between two NATS servers
+
+Two more programs use the same parts:
+
+    sizes      measures the writer's limit and the latencies for each size of a request
+    check      compares the played peers with real ones
 """

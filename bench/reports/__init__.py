@@ -1,1 +1,19 @@
-"""Reports: turns the measurements of several rounds into medians, tables and plots."""
+"""Turns the measurements of the benchmarks into tables and plots.
+
+    results     the result files, one JSON document per run
+    estimates   means and ratios, with their standard errors
+    plot        bar charts and latency curves as SVG
+
+Each of the other modules reports one benchmark:
+
+    comparison  the wallet against its peer
+    million     a whole wallet under Arrow batches
+    group       the stages of one group
+    latency     latency at each rate
+    sharding    the cost of partitions
+    cluster     the cost of three replicas
+    scale       throughput by the number of groups
+    history     costs by the size of the history
+    recovery    recovery times
+    fairness    one client's effect on another
+"""

@@ -1,1 +1,26 @@
-"""The benchmark harness: starts, measures and stops the systems under test."""
+"""The benchmark harness: starts, measures and stops the systems under test.
+
+    measurement  measures one system, from its start to its stop
+    slices       short loads that take turns, so that a drift in the machine's speed favours none
+    wallet       an embedded wallet on a fresh folder
+    cluster      a wallet with three replicas, on this machine
+    processes    starts programs, waits until they are ready, and always stops them
+    signals      stops everything if the benchmark is interrupted
+
+These prepare the conditions of a measurement:
+
+    aged         a wallet with a long history of single requests
+    segments     a wallet whose history is on disk, as after running for a while
+    quota        CPU quotas, with which one machine stands in for several
+    hosts        three hosts as network namespaces
+    delay        delays the packets between those hosts
+
+These take the readings:
+
+    costs        what a load costs per transfer
+    usage        the CPU time, network traffic and disk writes of a wallet
+    cpu          the CPU time, memory and disk writes of processes
+    fsyncs       the number of fsyncs
+    monitor      nats-server's own counters
+    machine      a description of the machine
+"""

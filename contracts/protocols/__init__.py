@@ -1,7 +1,16 @@
 """The commit protocols for cross-partition transfers, each defined as a table.
 
-`PROTOCOLS` has one table per protocol, and `MOVES` has every effect of their steps on accounts.
-Postings, partitions, the coordinator, backups and tests all read the same tables.
+If Ann and Bob are in different partitions, her payment has two *branches*: the debit in her
+partition, and the credit in his. A protocol's table says which *steps* take each branch from one
+state to the next, and what each step does to the account. Such a transition is a *move*.
+
+    lifecycle         the building blocks: branch states, moves and stages
+    saga              choreography, which is the default, and orchestration
+    tcc               try-confirm-cancel
+    two_phase_commit  two-phase commit
+
+`PROTOCOLS` has one table per protocol, and `MOVES` has the moves of all protocols. Postings,
+partitions, the coordinator, backups and tests all read these same tables.
 """
 
 from typing import Final

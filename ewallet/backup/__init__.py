@@ -1,6 +1,12 @@
-"""The backup. This is the map of its code, which is in five packages.
+"""The backup. Its code is spread over five packages, and this docstring is the map.
 
-A frame's path from NATS into a part, a cut and a restored wallet:
+The backup service continuously copies the journals from NATS to a *location*: a folder or a bucket.
+It stores a journal as immutable files of about 8 MiB, called *parts*. About once a second, it also
+stores a *cut*, which records a consistent end of all journals, with the frames that no part has
+yet. A restore begins a new wallet at a cut, or at an earlier time.
+
+This is a frame's path from NATS into a part, a cut and a restored wallet. Paths that don't begin
+with `infra/` or `writer/` are in `ewallet/`.
 
     journal in NATS
        │  history/running.py           reads in rounds, until the journals' ends are consistent
@@ -22,7 +28,7 @@ A frame's path from NATS into a part, a cut and a restored wallet:
        ▼
     new journal in NATS                inherits the parts through infra/backup/lineage.py
 
-The safeguards along that path:
+These safeguards lie along that path:
 
     Where is each object?              infra/backup/locations.py, timeline.py
     Is a part lost?                    infra/backup/inventory.py, infra/recovery/backup_check.py
@@ -33,6 +39,12 @@ The safeguards along that path:
       it was at the last start         infra/recovery/refusal.py
     Has a process lost its files?      infra/recovery/snapshot_fetch.py
 
-The files in `infra` are those that writers and readers need too, since they can't import `ewallet`.
-`ewallet.backup.service` describes the processes, and `simulation.backup` runs them under faults.
+Writers and readers can't import `ewallet`, so the files that they need too are in `infra`. This
+package itself has:
+
+    service/         the processes that write the backup
+    base             makes a *base*, from which a backup starts afresh after it has lost parts
+    base_retirement  notices that the lost parts have come back
+
+`simulation.backup` runs the backup's processes under faults.
 """

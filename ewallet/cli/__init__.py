@@ -1,1 +1,27 @@
-"""The `ewallet` command, with one module per group of subcommands."""
+"""The `ewallet` command, with one module per group of subcommands.
+
+    main           the command itself, which imports a subcommand only when it is used
+    operator/      the subcommands that need access to NATS or the data folder
+
+All other subcommands call the HTTP API through the Python client:
+
+    transfers      `transfer`, `transaction` and `transfers`
+    transfer_file  `transfer --file`
+    payment_file/  reads and validates the files that `transfer --file` pays
+    accounts       `accounts`
+    account_file   `accounts open --file`
+    holds          `holds`
+    assets         `assets`
+    queries        `balance`, `entries`, `statement` and other queries
+    status         `status`
+    events/        `follow` and `webhooks`
+
+The subcommands share these modules:
+
+    requests       options, output and error handling for calls of the API
+    options        options that are also settings, and the types of parameters
+    interruption   handles Ctrl-C during a write, whose outcome is then unknown
+    tables         text tables
+    escaping       makes text from payers safe for terminals and spreadsheets
+    progress       shows the progress of a long command
+"""

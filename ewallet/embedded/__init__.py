@@ -1,1 +1,8 @@
-"""The whole wallet on one machine: `ewallet up` and its process supervisor."""
+"""The embedded wallet: `ewallet up`, which runs a whole wallet on one machine.
+
+NATS and the services run as child processes, and a supervisor restarts any that crash.
+
+    up          checks the settings and the data folder, and starts the wallet
+    supervisor  starts the children in order, keeps them running, and stops them in order
+    creation    creates a test wallet, whose clock can be moved
+"""

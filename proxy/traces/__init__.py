@@ -1,1 +1,7 @@
-"""Distributed traces: which requests are sampled, and the export of their spans (ADR 44)."""
+"""Distributed traces: which requests are sampled, and the export of their spans (ADR 44).
+
+A trace shows how long one request spent in each stage, such as the queue or the append.
+
+    sampling  decides whether to trace a request, and records the traced request
+    otlp      exports spans; the only module that needs the optional OpenTelemetry packages
+"""

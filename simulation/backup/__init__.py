@@ -1,9 +1,11 @@
-"""The backup in a run: its processes, its location, their faults, and the checks of its promises.
+"""The backup in a simulation run: its processes, their faults, and the checks of its promises.
 
-location    a folder whose writes fail, and whose past can be recreated
-services    the real backup service and copiers, as simulated processes
-faults      crashes, stops, pauses, isolation and second instances of those processes
-promises    checks each cut, deletion and truncation as it happens
-restore     the steps of `ewallet restore`, which complete a split too
-disaster    the last phase of some runs: a wallet starts from the location as it once was
+The backup's code is the real one. `ewallet.backup` has its map, and explains terms such as *cut*.
+
+    services  the real backup service and copiers, as simulated processes
+    location  the backup's folder, whose writes can fail, and whose past can be recreated
+    faults    crashes, stops, pauses and isolates those processes, and starts second instances
+    promises  checks each cut, deletion and truncation as it happens
+    restore   the steps of `ewallet restore`, which also complete a split
+    disaster  ends some runs: all is lost, and a wallet is restored from the folder's past state
 """
