@@ -13,7 +13,7 @@ from bench.reports.group import Stage
 from bench.settings import BenchError
 from contracts.subjects import journal_stream
 from ewallet.backup.service.copier_server import CopierServer
-from ewallet.backup.service.cut_writer import Limits
+from ewallet.backup.service.cut_writer import CutLimits
 from ewallet.history.snapshots import roles_of
 from ewallet.history.stored_cuts import JournalCut, load_cut
 from ewallet.nats.permissions import Role
@@ -59,7 +59,7 @@ class Backup:
         self._journal = (await self._broker.extent(journal_stream(PARTITION))).archived_as
         for peer in self._load.peers:
             group.spawn(
-                CopierServer(self._broker, self._location, SECRET, limits=Limits()).run(peer)
+                CopierServer(self._broker, self._location, SECRET, limits=CutLimits()).run(peer)
             )
         await start_backup(group, copiers=group.plan.groups, own_copier=PARTITION)
         group.spawn(self._watch())

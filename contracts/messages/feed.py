@@ -45,7 +45,7 @@ PublicEvent = (
 """What the feed reports. The events of commit protocols are translated to these."""
 
 
-class Position(Struct, frozen=True, array_like=True):
+class FeedPosition(Struct, frozen=True, array_like=True):
     """How far a partition's journal has been read. The default is its start."""
 
     sequence: int = 0
@@ -63,7 +63,7 @@ class FeedBase(Struct, frozen=True, array_like=True):
 
     at_ms: int
     """Time of the newest event that the base includes, Unix ms."""
-    positions: tuple[Position, ...]
+    positions: tuple[FeedPosition, ...]
     """For each partition that the wallet had then."""
 
 
@@ -87,7 +87,7 @@ class FeedRecord(Struct, frozen=True, array_like=True):
 class FeedQuery(Struct, frozen=True, array_like=True, tag=45):
     """Get a partition's public events after a position. It is always linearizable."""
 
-    after: Position | None
+    after: FeedPosition | None
     """None for the journal's current end."""
     limit: int
     """Maximum number of events. With 0, the position is only verified."""
@@ -124,7 +124,7 @@ class FeedResponse(Struct, frozen=True, array_like=True, tag=45):
     """Public events in the order of their journal."""
 
     records: list[FeedRecord]
-    position: Position
+    position: FeedPosition
     """Where the next query continues."""
     has_more: bool
     """Whether the journal goes on after it. A response may end before the query's limit."""

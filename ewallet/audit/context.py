@@ -11,7 +11,7 @@ from ewallet.audit.privileges import Privileges
 from ewallet.audit.statuses import may_pay
 
 
-class Context(Struct, gc=False):
+class AuditContext(Struct, gc=False):
     """An event's position and caller, and the books before it. Checks raise ViolationError."""
 
     books: Books

@@ -48,7 +48,7 @@ class Frame(NamedTuple):
     """Where its journal stores it; 0 if that is unknown, as in a backup file."""
 
 
-class Position(NamedTuple):
+class HistoryPosition(NamedTuple):
     """A consistent cut within a history."""
 
     slots: SlotMap
@@ -61,7 +61,7 @@ class Position(NamedTuple):
         return {partition: cursor.tip for partition, cursor in self.cursors.items()}
 
     @classmethod
-    def of(cls, base: Base) -> "Position":
+    def of(cls, base: Base) -> "HistoryPosition":
         """Return the cut at which a base's snapshots are."""
         cursors = {
             partition: Cursor(tip, base.journals[partition].stream_sequence)
@@ -233,7 +233,7 @@ class History(ABC):
     """Where the history begins, if the events before that are lost."""
     _store: SnapshotStore | None = None
     """Has the files of the `base`."""
-    _skipped_to: Position | None = None
+    _skipped_to: HistoryPosition | None = None
 
     @property
     def first_tips(self) -> dict[int, Tip]:
@@ -241,12 +241,12 @@ class History(ABC):
         return self._start.tips if self._start else {}
 
     @property
-    def _start(self) -> Position | None:
+    def _start(self) -> HistoryPosition | None:
         if self._skipped_to:
             return self._skipped_to
-        return Position.of(self.base) if self.base else None
+        return HistoryPosition.of(self.base) if self.base else None
 
-    async def skip_to(self, position: Position) -> bool:
+    async def skip_to(self, position: HistoryPosition) -> bool:
         """Let `frames` begin after a position without reading what precedes it, if possible.
 
         The position may precede the `base`. Return False, and change nothing, unless each journal

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.messages.feed import HASH_PREFIX_BYTES, Position
+from contracts.messages.feed import HASH_PREFIX_BYTES, FeedPosition
 
 NOW: Final = "now"
 """What a client sends instead of a cursor to skip all past events."""
@@ -20,7 +20,7 @@ _POSITION_BYTES: Final = 3 * _NUMBER_BYTES + HASH_PREFIX_BYTES
 class FeedCursor(Struct, frozen=True):
     """How far a client has read. `str` returns its API representation."""
 
-    positions: tuple[Position, ...]
+    positions: tuple[FeedPosition, ...]
     """By partition."""
     first_partition: int = 0
     """Where the next page starts. It rotates, so that a busy partition can't starve the others."""
@@ -32,7 +32,7 @@ class FeedCursor(Struct, frozen=True):
 
 def cursor_length(partition_count: int) -> int:
     """Return the number of characters in the cursors of a wallet."""
-    return len(str(FeedCursor((Position(),) * partition_count)))
+    return len(str(FeedCursor((FeedPosition(),) * partition_count)))
 
 
 def parse_feed_cursor(text: str) -> FeedCursor | None:
@@ -55,12 +55,12 @@ def _checksum(data: bytes) -> bytes:
     return zlib.crc32(data).to_bytes(_CHECKSUM_BYTES)
 
 
-def _encode(position: Position) -> bytes:
+def _encode(position: FeedPosition) -> bytes:
     numbers = (position.sequence, position.stream_sequence, position.at_ms)
     return position.hash + b"".join(number.to_bytes(_NUMBER_BYTES) for number in numbers)
 
 
-def _decode(data: bytes) -> Position:
+def _decode(data: bytes) -> FeedPosition:
     starts = range(HASH_PREFIX_BYTES, _POSITION_BYTES, _NUMBER_BYTES)
     sequence, stream, at_ms = (int.from_bytes(data[at : at + _NUMBER_BYTES]) for at in starts)
-    return Position(sequence, stream, data[:HASH_PREFIX_BYTES], at_ms)
+    return FeedPosition(sequence, stream, data[:HASH_PREFIX_BYTES], at_ms)

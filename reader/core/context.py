@@ -24,7 +24,7 @@ class Results(Struct, frozen=True, gc=False):
     """By proxy and the batch's first request number."""
 
 
-class Context(Struct, frozen=True, gc=False):
+class ProjectionContext(Struct, frozen=True, gc=False):
     """What the events of one source in a frame share, and where their output goes."""
 
     at_ms: int
@@ -46,11 +46,11 @@ class Context(Struct, frozen=True, gc=False):
         return frame.callers[position - 1].name if position else ""
 
 
-Applier = Callable[[Any, int, int, Context], Result | None]
+Applier = Callable[[Any, int, int, ProjectionContext], Result | None]
 """(event, sequence, request number, context) → the result for the event's sender, if any."""
 
 
-def ignore(_event: object, _sequence: int, _number: int, _context: Context) -> None:
+def ignore(_event: object, _sequence: int, _number: int, _context: ProjectionContext) -> None:
     """Apply an event that changes nothing in a reader, and has no result."""
 
 

@@ -23,7 +23,7 @@ from contracts.messages.results import Result
 from contracts.postings import BranchEvent, branch_after, branch_postings
 from contracts.rejections import Rejection
 from reader.core.changes import changes_to
-from reader.core.context import Applier, Context, WaitingRequests
+from reader.core.context import Applier, ProjectionContext, WaitingRequests
 from reader.core.memtable import Memtable
 from reader.core.rows import (
     HOLDS,
@@ -91,7 +91,7 @@ class CoordinatedTransfers:
     # --- one event each: see `Applier` ---
 
     def _transfer_started(
-        self, event: TransferStarted, sequence: int, request_number: int, context: Context
+        self, event: TransferStarted, sequence: int, request_number: int, context: ProjectionContext
     ) -> None:
         payer = self._accounts.numbers[event.from_account_id]
         assert self._accounts.currency(payer) == event.currency, "it was checked at the start"
@@ -117,7 +117,7 @@ class CoordinatedTransfers:
         transfer.requests.add(context.sender_id, request_number, duplicate=False)
 
     def _transfer_finished(
-        self, event: TransferFinished, sequence: int, _number: int, context: Context
+        self, event: TransferFinished, sequence: int, _number: int, context: ProjectionContext
     ) -> None:
         key = (event.from_account_id, event.transaction_id)
         outcome = self._add_debit_step(event, sequence, context)
@@ -129,14 +129,20 @@ class CoordinatedTransfers:
         requests = self.unfinished.pop(key).requests
         requests.resolve(sequence, partial(_outcome_result, outcome), context.results)
 
-    def _step_taken(self, event: StepTaken, sequence: int, number: int, context: Context) -> None:
+    def _step_taken(
+        self, event: StepTaken, sequence: int, number: int, context: ProjectionContext
+    ) -> None:
         if event.step in CREDIT_STEPS:
             self._add_credit_step(event, sequence, number, context)
         else:
             self._add_debit_step(event, sequence, context)
 
     def _add_credit_step(
-        self, event: StepTaken | StepRejected, sequence: int, _number: int, context: Context
+        self,
+        event: StepTaken | StepRejected,
+        sequence: int,
+        _number: int,
+        context: ProjectionContext,
     ) -> None:
         """Add the row of a step that the payee's branch took or rejected."""
         payer_id = event.from_account_id
@@ -165,7 +171,7 @@ class CoordinatedTransfers:
     # --- rows ---
 
     def _add_debit_step(
-        self, event: StepTaken | TransferFinished, sequence: int, context: Context
+        self, event: StepTaken | TransferFinished, sequence: int, context: ProjectionContext
     ) -> StepRow:
         """Add and return the row of a step of the payer's branch."""
         transfer = self.unfinished[event.from_account_id, event.transaction_id]
@@ -187,7 +193,7 @@ class CoordinatedTransfers:
         transfer.newest = self._add(event, row, context)
         return transfer.newest
 
-    def _add(self, event: BranchEvent, row: StepRow, context: Context) -> StepRow:
+    def _add(self, event: BranchEvent, row: StepRow, context: ProjectionContext) -> StepRow:
         """Apply an event's postings, then add and return its row with their effect filled in."""
         accounts = self._accounts
         account = row.account

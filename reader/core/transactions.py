@@ -40,7 +40,7 @@ from contracts.messages.results import Result
 from contracts.postings import entry_kind, transaction_entries, transaction_postings
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from reader.core.changes import line_changes
-from reader.core.context import Applier, Context, WaitingRequests
+from reader.core.context import Applier, ProjectionContext, WaitingRequests
 from reader.core.holds import OpenHolds
 from reader.core.memtable import Memtable
 from reader.core.rows import (
@@ -103,7 +103,11 @@ class Transactions:
     # --- transactions, one event each: see `Applier` ---
 
     def _transaction_completed(
-        self, event: TransactionCompleted, sequence: int, request_number: int, context: Context
+        self,
+        event: TransactionCompleted,
+        sequence: int,
+        request_number: int,
+        context: ProjectionContext,
     ) -> Result:
         lines, hold = self._post_entries(event, sequence)
         hold_id = hold.hold_id if hold else ""
@@ -116,7 +120,11 @@ class Transactions:
         return _result(outcome, sequence, context.at_ms, request_number)
 
     def _transaction_rejected(
-        self, event: TransactionRejected, sequence: int, request_number: int, context: Context
+        self,
+        event: TransactionRejected,
+        sequence: int,
+        request_number: int,
+        context: ProjectionContext,
     ) -> Result:
         started = self._started(event, event.hold_id, sequence, context)
         outcome = replace(started, rejection=event.reason, rejected_index=event.transfer_index)
@@ -130,7 +138,11 @@ class Transactions:
         return _result(outcome, sequence, context.at_ms, request_number)
 
     def _transaction_begun(
-        self, event: TransactionBegun, sequence: int, request_number: int, context: Context
+        self,
+        event: TransactionBegun,
+        sequence: int,
+        request_number: int,
+        context: ProjectionContext,
     ) -> None:
         key = (event.from_account_id, event.transaction_id)
         assert key not in self.unfinished, "an idempotency key is used once"
@@ -140,7 +152,11 @@ class Transactions:
         self._share_reserved(event, sequence, request_number, context)
 
     def _share_reserved(
-        self, event: TransactionBegun | ShareReserved, sequence: int, _number: int, context: Context
+        self,
+        event: TransactionBegun | ShareReserved,
+        sequence: int,
+        _number: int,
+        context: ProjectionContext,
     ) -> None:
         if event.sides in _WITH_DEBITS:
             self._note_step(event, Step.TRY_DEBIT)
@@ -149,7 +165,7 @@ class Transactions:
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _share_posted(
-        self, event: SharePosted, sequence: int, _number: int, context: Context
+        self, event: SharePosted, sequence: int, _number: int, context: ProjectionContext
     ) -> None:
         self._note_step(event, Step.CONFIRM_DEBIT)
         lines, hold = self._post_entries(event, sequence)
@@ -160,7 +176,7 @@ class Transactions:
         self._add(row, context)
 
     def _share_released(
-        self, event: ShareReleased, sequence: int, _number: int, context: Context
+        self, event: ShareReleased, sequence: int, _number: int, context: ProjectionContext
     ) -> None:
         self._note_step(event, Step.CANCEL_DEBIT)
         lines = self._post_held(event, sequence, _reservation_kind(event))
@@ -181,7 +197,7 @@ class Transactions:
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _transaction_finished(
-        self, event: TransactionFinished, sequence: int, _number: int, context: Context
+        self, event: TransactionFinished, sequence: int, _number: int, context: ProjectionContext
     ) -> None:
         key = (event.from_account_id, event.transaction_id)
         begun = self.unfinished.pop(key)
@@ -206,7 +222,7 @@ class Transactions:
         event: TransactionCompleted | TransactionRejected | TransactionBegun,
         hold_id: str,
         sequence: int,
-        context: Context,
+        context: ProjectionContext,
     ) -> TransactionState:
         """Return the state of a transaction after the event that its request caused."""
         balance_minor = self._posted_minor(event.from_account_id)
@@ -253,7 +269,7 @@ class Transactions:
     # --- holds, one event each ---
 
     def _hold_placed(
-        self, event: HoldPlaced, sequence: int, request_number: int, context: Context
+        self, event: HoldPlaced, sequence: int, request_number: int, context: ProjectionContext
     ) -> Result:
         hold = _requested(event, sequence, context.at_ms)
         hold = replace(hold, is_binding=event.is_binding)
@@ -267,7 +283,7 @@ class Transactions:
         result = self._hold_result(event, None, sequence, request_number, context)
         return replace(result, is_binding=event.is_binding)
 
-    def _replace_hold(self, event: HoldPlaced, new: Hold, context: Context) -> None:
+    def _replace_hold(self, event: HoldPlaced, new: Hold, context: ProjectionContext) -> None:
         """Void a hold and place another, with a line for each even if their amounts are equal."""
         old = self.holds.pop(new.account_id, new.replaces)
         old = replace(old, status=HoldStatus.VOIDED)
@@ -287,7 +303,7 @@ class Transactions:
         self._add(PostingsRow(new.sequence, new.at_ms, "", lines, new, replaced=old), context)
 
     def _hold_rejected(
-        self, event: HoldRejected, sequence: int, request_number: int, context: Context
+        self, event: HoldRejected, sequence: int, request_number: int, context: ProjectionContext
     ) -> Result:
         if event.reason not in HOLD_ID_NOT_CONSUMED:
             hold = _requested(event, sequence, context.at_ms)
@@ -297,28 +313,41 @@ class Transactions:
         return self._hold_result(event, event.reason, sequence, request_number, context)
 
     def _hold_deduplicated(
-        self, event: HoldDeduplicated, _sequence: int, request_number: int, _context: Context
+        self,
+        event: HoldDeduplicated,
+        _sequence: int,
+        request_number: int,
+        _context: ProjectionContext,
     ) -> Result:
         return Result(request_number, event.reason, 0, event.first_sequence, 0, duplicate=True)
 
     def _hold_voided(
-        self, event: HoldVoided, sequence: int, request_number: int, context: Context
+        self, event: HoldVoided, sequence: int, request_number: int, context: ProjectionContext
     ) -> Result:
         self._release(event, HoldStatus.VOIDED, Kind.VOID, sequence, context)
         return self._hold_result(event, None, sequence, request_number, context)
 
     def _hold_void_rejected(
-        self, event: HoldVoidRejected, sequence: int, request_number: int, context: Context
+        self,
+        event: HoldVoidRejected,
+        sequence: int,
+        request_number: int,
+        context: ProjectionContext,
     ) -> Result:
         return self._hold_result(event, event.reason, sequence, request_number, context)
 
     def _hold_expired(
-        self, event: HoldExpired, sequence: int, _number: int, context: Context
+        self, event: HoldExpired, sequence: int, _number: int, context: ProjectionContext
     ) -> None:
         self._release(event, HoldStatus.EXPIRED, Kind.EXPIRY, sequence, context)
 
     def _release(
-        self, event: HoldEvent, status: HoldStatus, kind: Kind, sequence: int, context: Context
+        self,
+        event: HoldEvent,
+        status: HoldStatus,
+        kind: Kind,
+        sequence: int,
+        context: ProjectionContext,
     ) -> None:
         """Close an open hold without moving money."""
         hold = self.holds.pop(event.account_id, event.hold_id)
@@ -332,7 +361,7 @@ class Transactions:
         reason: Rejection | None,
         sequence: int,
         request_number: int,
-        context: Context,
+        context: ProjectionContext,
     ) -> Result:
         balance_minor = self._posted_minor(event.account_id)
         return Result(
@@ -423,7 +452,7 @@ class Transactions:
             self._memtable.pending.sequences_of[account].append(sequence)
         return lines, hold
 
-    def _add(self, row: PostingsRow, context: Context) -> None:
+    def _add(self, row: PostingsRow, context: ProjectionContext) -> None:
         """Add a row, index the outcome or the hold that it ends, and report its changes."""
         pending = self._memtable.pending
         pending.rows.append(row)

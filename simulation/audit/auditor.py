@@ -89,7 +89,7 @@ from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.branches import Branches, content_of
 from simulation.audit.coordinator import Coordinations
 from simulation.audit.holds import Holds
-from simulation.audit.journals import NARROW_ENCODING, Journal, Position
+from simulation.audit.journals import NARROW_ENCODING, EventPosition, Journal
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
 from simulation.audit.phantoms import Phantoms
@@ -142,7 +142,7 @@ class Auditor:
         self.journals = {
             partition: Journal(partition) for partition in all_partitions(slots.partition_count)
         }
-        self.events: dict[tuple[str, int], list[tuple[Position, Event]]] = {}
+        self.events: dict[tuple[str, int], list[tuple[EventPosition, Event]]] = {}
         """Proxy id and request number to the events that the request caused."""
         self.stored_at_s: dict[tuple[int, int], float] = {}
         """Partition and sequence to the time at which the event was durable."""
@@ -160,7 +160,7 @@ class Auditor:
         self._splits = Splits(self.books, self._outboxes, self.journals, cases)
         self._holds = Holds(self.books, self.phantoms, cases)
         self._transactions = Transactions(self.books, self.phantoms, cases)
-        self._deciders: dict[type, Callable[[Any, Event, Position], None]] = {
+        self._deciders: dict[type, Callable[[Any, Event, EventPosition], None]] = {
             DefineAsset: self._definition,
             OpenAccount: self._opening,
             ChangeAccount: self._change,
@@ -172,7 +172,7 @@ class Auditor:
             CloseTimestamp: lambda _command, event, _position: compare(event, TimestampClosed()),
         }
         """By the type of a command, the check of the event that it causes."""
-        self._appliers: dict[type, Callable[[Any, Position], None]] = {
+        self._appliers: dict[type, Callable[[Any, EventPosition], None]] = {
             EpochOpened: self._epoch_opened,
             FormatRaised: self._format_raised,
             PartitionSplit: self._splits.recorded,
@@ -268,7 +268,7 @@ class Auditor:
         for source in frame.sources:
             for number in range(source.first_number, source.first_number + source.count):
                 sequence += 1
-                position = Position(
+                position = EventPosition(
                     journal.partition, sequence, source.at_ms, source.sender_id, number
                 )
                 event, caller = next(events)
@@ -281,7 +281,7 @@ class Auditor:
         self._outboxes.frame_ended()
         journal.advance(frame, data)
 
-    def _take_event(self, event: Event, caller: Caller | None, position: Position) -> None:
+    def _take_event(self, event: Event, caller: Caller | None, position: EventPosition) -> None:
         try:
             self._check_caller(event, caller, position)
             self._appliers.get(type(event), self._decided)(event, position)
@@ -298,7 +298,7 @@ class Auditor:
 
     # --- commands ---
 
-    def _check_caller(self, event: Event, caller: Caller | None, position: Position) -> None:
+    def _check_caller(self, event: Event, caller: Caller | None, position: EventPosition) -> None:
         """Check that the journal attributes an event to the caller who requested it."""
         command = self._commands.get((position.sender_id, position.number))
         if isinstance(event, ShareReserved) or (
@@ -309,7 +309,7 @@ class Auditor:
         requester = command.caller if isinstance(command, ClientCommand) else None
         check(caller == requester, f"requested by {requester}, but attributed to {caller}")
 
-    def _check_final_at(self, event: Event, position: Position) -> None:
+    def _check_final_at(self, event: Event, position: EventPosition) -> None:
         """Check that a request executes neither after its deadline nor after its `final_at`."""
         request = position.sender_id, position.number
         if request not in self._commands or not isinstance(event, _EXECUTIONS):
@@ -324,7 +324,7 @@ class Auditor:
                 f"{event} is dated {position.at_ms}, after its final_at {final_at_ms}"
             )
 
-    def _decided(self, event: Event, position: Position) -> None:
+    def _decided(self, event: Event, position: EventPosition) -> None:
         if not position.sender_id and isinstance(event, TimestampClosed):
             return  # a barrier
         command = self._commands.get((position.sender_id, position.number))
@@ -335,7 +335,7 @@ class Auditor:
             check(owner == position.partition, "the command was decided by another partition")
         self._deciders[type(command)](command, event, position)
 
-    def _epoch_opened(self, event: EpochOpened, position: Position) -> None:
+    def _epoch_opened(self, event: EpochOpened, position: EventPosition) -> None:
         journal = self.journals[position.partition]
         check(not position.sender_id, "an epoch has no sender")
         known = journal.fingerprint_key
@@ -344,12 +344,12 @@ class Auditor:
         self._outboxes.epoch_opened(position.partition)
         self._transactions.epoch_opened(position.partition)
 
-    def _format_raised(self, event: FormatRaised, position: Position) -> None:
+    def _format_raised(self, event: FormatRaised, position: EventPosition) -> None:
         check(not position.sender_id, "a format has no sender")
         compare(event, FormatRaised(JOURNAL_FORMAT))
         self.cases[FORMAT_RAISED] += 1
 
-    def _definition(self, command: DefineAsset, event: Event, position: Position) -> None:
+    def _definition(self, command: DefineAsset, event: Event, position: EventPosition) -> None:
         known = self.books.assets.get(command.code)
         if known is None:
             compare(event, AssetDefined(command.code, command.decimals))
@@ -360,7 +360,7 @@ class Auditor:
         else:
             compare(event, AssetDefinitionRejected(command.code, Rejection.ASSET_EXISTS))
 
-    def _opening(self, command: OpenAccount, event: Event, position: Position) -> None:
+    def _opening(self, command: OpenAccount, event: Event, position: EventPosition) -> None:
         known = self.books.accounts.get(command.account_id)
         limit_minor, owner = command.overdraft_limit_minor, command.owner
         opened = AccountOpened(
@@ -382,7 +382,7 @@ class Auditor:
             expected = AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
         compare(event, expected)
 
-    def _change(self, command: ChangeAccount, event: Event, position: Position) -> None:
+    def _change(self, command: ChangeAccount, event: Event, position: EventPosition) -> None:
         reason = self.books.rejection_to_change(command, position.at_ms)
         if reason is not Rejection.ACCOUNT_NOT_OWNED:  # non-owners are rejected without the lock
             self._check_unlocked(command.account_id)
@@ -412,7 +412,7 @@ class Auditor:
             at_ms = position.at_ms
             self.cases[OFFSET_CHANGED_DATE] += window_of(old, at_ms) != window_of(new, at_ms)
 
-    def _transfer(self, command: TransferCommand, event: Event, position: Position) -> None:
+    def _transfer(self, command: TransferCommand, event: Event, position: EventPosition) -> None:
         if isinstance(event, TransferDeferred):
             return
         given = event.reason if isinstance(event, TransferRejected) else None

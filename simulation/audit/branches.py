@@ -13,7 +13,7 @@ from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, InvariantError, check
 from simulation.audit.coordinator import Coordinations
-from simulation.audit.journals import Position
+from simulation.audit.journals import EventPosition
 from simulation.audit.lifecycles import (
     CANCELS,
     ENDED,
@@ -49,18 +49,18 @@ class Branches:
 
     # --- begin and end ---
 
-    def complete(self, content: Content, position: Position) -> None:
+    def complete(self, content: Content, position: EventPosition) -> None:
         """Record a transfer within one partition."""
         transfer = self._known(Transfer(content))
         self._post(transfer, content[0], _PAID, position)
         self._post(transfer, content[1], _CREDITED, position)
         self._end(transfer, None, position)
 
-    def reject(self, content: Content, reason: Rejection, position: Position) -> None:
+    def reject(self, content: Content, reason: Rejection, position: EventPosition) -> None:
         """Record a transfer that was rejected before anything began."""
         self._end(self._known(Transfer(content)), reason, position)
 
-    def start(self, content: Content, protocol: Coordination, position: Position) -> Transfer:
+    def start(self, content: Content, protocol: Coordination, position: EventPosition) -> Transfer:
         """Record the start of a cross-partition transfer, and return it."""
         transfer = self._known(Transfer(content, protocol))
         transfer.started_sequence, transfer.started_at_ms = position.sequence, position.at_ms
@@ -76,7 +76,7 @@ class Branches:
         self._books.transfers[transfer.key] = transfer
         return transfer
 
-    def _end(self, transfer: Transfer, reason: Rejection | None, position: Position) -> None:
+    def _end(self, transfer: Transfer, reason: Rejection | None, position: EventPosition) -> None:
         check(transfer.ending is None, f"{transfer.key} has a second outcome")
         if reason in SHORTFALLS:
             need = Need(transfer.amount_minor, transfer.amount_minor)
@@ -97,21 +97,23 @@ class Branches:
 
     # --- transfers through an outbox, which `Outboxes` has checked ---
 
-    def receive(self, transfer: Transfer, reason: Rejection | None, position: Position) -> None:
+    def receive(
+        self, transfer: Transfer, reason: Rejection | None, position: EventPosition
+    ) -> None:
         """Record a credit, or its rejection."""
         if reason is None:
             self._move_payee(transfer, Step.CREDIT, position)
         else:
             transfer.payee, transfer.payee_reason = "rejected", reason
 
-    def refund(self, transfer: Transfer, position: Position) -> None:
+    def refund(self, transfer: Transfer, position: EventPosition) -> None:
         """Record the refund of a rejected credit."""
         self._move_payer(transfer, Step.REFUND, position)
         _note_taken(transfer.payer_steps, Step.REFUND, position, transfer.payee_reason)
         self._end(transfer, transfer.payee_reason, position)
 
     def settle(
-        self, transfer: Transfer, position: Position, balance_minor: int, to_sequence: int
+        self, transfer: Transfer, position: EventPosition, balance_minor: int, to_sequence: int
     ) -> None:
         """Complete a credited transfer. `balance_minor` is the payer's, just after the debit."""
         self._move_payer(transfer, Step.COMPLETE, position)
@@ -127,7 +129,7 @@ class Branches:
 
     # --- events of steps ---
 
-    def finished(self, event: TransferFinished, position: Position) -> None:
+    def finished(self, event: TransferFinished, position: EventPosition) -> None:
         """Record the end of the payer's branch, and with it of the transfer."""
         transfer = self._started_transfer(event.from_account_id, event.transaction_id, event.step)
         check(transfer.ending is None, f"{transfer.key} ends twice")
@@ -145,7 +147,7 @@ class Branches:
         _note_taken(transfer.payer_steps, event.step, position, event.reason)
         self._end(transfer, event.reason, position)
 
-    def taken(self, event: StepTaken, position: Position) -> None:
+    def taken(self, event: StepTaken, position: EventPosition) -> None:
         """Record a step that doesn't end the payer's branch."""
         transfer = self._stepped(event, position)
         if event.step in FIRST_STEPS or event.step is Step.CREDIT:
@@ -159,7 +161,7 @@ class Branches:
             transfer.held_at_ms = position.at_ms
             _note_taken(transfer.payer_steps, event.step, position, None)
 
-    def rejected(self, event: StepRejected, position: Position) -> None:
+    def rejected(self, event: StepRejected, position: EventPosition) -> None:
         """Record that the payee's branch rejected its first step."""
         transfer = self._stepped(event, position)
         check(event.step in CREDIT_STEPS, "only the payee's branch rejects with this event")
@@ -169,7 +171,7 @@ class Branches:
         transfer.payee_reason = event.reason
         _note_taken(transfer.payee_steps, event.step, position, event.reason)
 
-    def _stepped(self, event: StepTaken | StepRejected, position: Position) -> Transfer:
+    def _stepped(self, event: StepTaken | StepRejected, position: EventPosition) -> Transfer:
         """Return the transfer of a step that this partition may take or reject now."""
         transfer = self._started_transfer(event.from_account_id, event.transaction_id, event.step)
         check(transfer.content == content_of(event), "the step's content differs")
@@ -188,7 +190,7 @@ class Branches:
         return transfer
 
     def _check_rejection(
-        self, transfer: Transfer, step: Step, reason: Rejection | None, position: Position
+        self, transfer: Transfer, step: Step, reason: Rejection | None, position: EventPosition
     ) -> None:
         """Check that a first step's rejection reason is exactly what the books predict."""
         is_credit = step in CREDIT_STEPS
@@ -202,7 +204,7 @@ class Branches:
 
     # --- moves ---
 
-    def _move_payer(self, transfer: Transfer, step: Step, position: Position) -> None:
+    def _move_payer(self, transfer: Transfer, step: Step, position: EventPosition) -> None:
         self._cases[EMPTY_CANCEL] += step in CANCELS and transfer.payer == "started"
         self._cases[HOLD_EXPIRED] += step is Step.EXPIRE_DEBIT
         effect = PAYER.get((transfer.payer, step))
@@ -213,7 +215,7 @@ class Branches:
         self._move(transfer, transfer.content[0], effect, position, was_locked=lock)
         self._count_in_transit(transfer, before)
 
-    def _move_payee(self, transfer: Transfer, step: Step, position: Position) -> None:
+    def _move_payee(self, transfer: Transfer, step: Step, position: EventPosition) -> None:
         self._cases[EMPTY_CANCEL] += step in CANCELS and transfer.payee == "absent"
         effect = PAYEE.get((transfer.payee, step))
         if effect is None:
@@ -228,7 +230,7 @@ class Branches:
         transfer: Transfer,
         account_id: str,
         effect: Effect,
-        position: Position,
+        position: EventPosition,
         *,
         was_locked: bool,
     ) -> None:
@@ -240,7 +242,7 @@ class Branches:
             self._books.lock(account_id, transfer)
 
     def _post(
-        self, transfer: Transfer, account_id: str, effect: Effect, position: Position
+        self, transfer: Transfer, account_id: str, effect: Effect, position: EventPosition
     ) -> None:
         payer_id, payee_id, _, _, transaction_id, memo = transfer.content
         counterparty_id = payee_id if account_id == payer_id else payer_id
@@ -258,7 +260,7 @@ class Branches:
 
 
 def _note_taken(
-    steps: list[AuditedStep], step: Step | None, position: Position, reason: Rejection | None
+    steps: list[AuditedStep], step: Step | None, position: EventPosition, reason: Rejection | None
 ) -> None:
     check(all(taken.step is not step for taken in steps), f"{step!r} is taken twice")
     steps.append(AuditedStep(step, position.partition, position.sequence, position.at_ms, reason))

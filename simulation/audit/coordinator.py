@@ -17,7 +17,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, InvariantError, check
-from simulation.audit.journals import Position
+from simulation.audit.journals import EventPosition
 from simulation.audit.lifecycles import CANCELS
 from simulation.audit.records import Transfer
 from simulation.cases import TIMED_OUT
@@ -38,7 +38,7 @@ class Coordinations:
 
     # --- events of its journal ---
 
-    def begun(self, event: CoordinationBegun, position: Position) -> None:
+    def begun(self, event: CoordinationBegun, position: EventPosition) -> None:
         """Check that the coordinator began a transfer that a partition had started."""
         transfer = self._transfer(event)
         content = (
@@ -55,7 +55,7 @@ class Coordinations:
         check(transfer.begun_at_ms is None, "the coordination began twice")
         transfer.begun_at_ms = position.at_ms
 
-    def responded(self, event: StepResponseRecorded, _where: Position) -> None:
+    def responded(self, event: StepResponseRecorded, _where: EventPosition) -> None:
         """Check that a branch took or rejected a step before its response was recorded."""
         transfer = self._transfer(event)
         check(transfer.begun_at_ms is not None, "a response before the coordination began")
@@ -80,7 +80,7 @@ class Coordinations:
             reason = None if transfer.ending is None else transfer.ending.reason
         check(event.reason is reason, f"the branch rejected for {reason!r}")
 
-    def timed_out(self, event: CoordinationTimedOut, _where: Position) -> None:
+    def timed_out(self, event: CoordinationTimedOut, _where: EventPosition) -> None:
         """Check that the coordinator timed out once, after beginning and before deciding."""
         transfer = self._transfer(event)
         check(not transfer.is_timed_out, "it timed out twice")
@@ -113,7 +113,9 @@ class Coordinations:
         elif step in CANCELS:
             check(self._may_cancel(transfer), f"{step!r} without a reason on record")
 
-    def check_ending(self, transfer: Transfer, event: TransferFinished, position: Position) -> None:
+    def check_ending(
+        self, transfer: Transfer, event: TransferFinished, position: EventPosition
+    ) -> None:
         """Check that the payee's branch, the coordinator or an expiry justifies this ending."""
         if event.step is Step.COMPLETE:
             check(transfer.payee == "credited", f"complete while the payee is {transfer.payee}")

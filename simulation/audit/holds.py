@@ -21,7 +21,7 @@ from contracts.messages.events import (
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, InvariantError, check, compare
-from simulation.audit.journals import Position
+from simulation.audit.journals import EventPosition
 from simulation.audit.phantoms import Phantoms
 from simulation.audit.records import SHORTFALLS, Hold, Need, Spending, hold_name, may_pay
 from simulation.cases import (
@@ -42,7 +42,7 @@ class Holds:
         self._phantoms = phantoms
         self._cases = cases
 
-    def place(self, command: PlaceHold, event: Event, position: Position) -> None:
+    def place(self, command: PlaceHold, event: Event, position: EventPosition) -> None:
         """Check the event that a request to place a hold caused, and record it."""
         key = command.account_id, command.hold_id
         known = self._books.holds.get(key)
@@ -63,7 +63,7 @@ class Holds:
         else:
             self._open(command, event, position)
 
-    def _reject(self, command: PlaceHold, event: HoldRejected, position: Position) -> None:
+    def _reject(self, command: PlaceHold, event: HoldRejected, position: EventPosition) -> None:
         reason, reasons = event.reason, self._reasons(command, position)
         compare(event, _rejected(command, reason))
         check(reason in reasons, f"the books justify only {reasons}")
@@ -81,7 +81,7 @@ class Holds:
             self._books.holds[command.account_id, command.hold_id] = hold
         self._books.outcomes[f"hold: {reason.name.lower()}"] += 1
 
-    def _open(self, command: PlaceHold, event: Event, position: Position) -> None:
+    def _open(self, command: PlaceHold, event: Event, position: EventPosition) -> None:
         key = account_id, hold_id = command.account_id, command.hold_id
         sequence, at_ms, amount_minor = position.sequence, position.at_ms, command.amount_minor
         reasons = self._reasons(command, position)
@@ -133,7 +133,7 @@ class Holds:
             return False
         return retried is None or self._books.owner_at(account_id, retried.sequence) != caller.name
 
-    def _reasons(self, command: PlaceHold, position: Position) -> set[Rejection]:
+    def _reasons(self, command: PlaceHold, position: EventPosition) -> set[Rejection]:
         """Return every reason to reject a new hold."""
         account, need = self._books.accounts[command.account_id], self._need(command)
         old = self._replaced(command)
@@ -167,7 +167,7 @@ class Holds:
         increase_minor = amount_minor - old.command.amount_minor
         return Need(increase_minor, increase_minor)
 
-    def void(self, command: VoidHold, event: Event, position: Position) -> None:
+    def void(self, command: VoidHold, event: Event, position: EventPosition) -> None:
         """Check the event that a request to void a hold caused, and record it."""
         key = command.account_id, command.hold_id
         hold = self._books.holds.get(key)
@@ -186,7 +186,7 @@ class Holds:
             compare(event, HoldVoidRejected(*key, reason))
             self._cases[rejected("void", reason)] += 1
 
-    def expired(self, event: HoldExpired, position: Position) -> None:
+    def expired(self, event: HoldExpired, position: EventPosition) -> None:
         """Check that an expired hold was open and due, and record it."""
         hold = self._books.holds.get((event.account_id, event.hold_id))
         if hold is None:
@@ -196,7 +196,9 @@ class Holds:
         check(owner == position.partition, "a hold expired where its account no longer is")
         self._release(hold, event, HoldStatus.EXPIRED, position)
 
-    def _release(self, hold: Hold, event: Event, status: HoldStatus, position: Position) -> None:
+    def _release(
+        self, hold: Hold, event: Event, status: HoldStatus, position: EventPosition
+    ) -> None:
         command = hold.command
         check(hold.claimant is None, "a hold was released while its capture was undecided")
         currency = self._books.accounts[command.account_id].opened.currency

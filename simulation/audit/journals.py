@@ -15,7 +15,7 @@ NEW_ENCODINGS: Final = frozenset({17, 18, 19, NARROW_ENCODING})
 """The first bytes of the frames that format 14 added, all of which are hashed with BLAKE3."""
 
 
-class Position:
+class EventPosition:
     """The position and origin of one event."""
 
     __slots__ = ("at_ms", "number", "partition", "sender_id", "sequence")

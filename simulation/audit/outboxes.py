@@ -18,7 +18,7 @@ from contracts.messages.events import (
 )
 from simulation.audit.books import Books, check
 from simulation.audit.branches import Branches, content_of
-from simulation.audit.journals import Journal, Position
+from simulation.audit.journals import EventPosition, Journal
 from simulation.audit.records import AuditedStep, Content, Transfer
 from simulation.cases import (
     CREDIT_GAP,
@@ -81,7 +81,7 @@ class Outboxes:
         offset = len(self.by_route[sender, receiver].sent)
         return TransferSent(*content[:5], receiver, offset, content[5])
 
-    def sent(self, event: TransferSent, position: Position) -> None:
+    def sent(self, event: TransferSent, position: EventPosition) -> None:
         """Record a debit that equals `expected_debit`."""
         outbox = self.by_route[position.partition, event.receiver]
         transfer = self._branches.start(content_of(event), Coordination.CHOREOGRAPHY, position)
@@ -90,7 +90,7 @@ class Outboxes:
         check(unsettled_count <= self.capacity * 3 // 2, "the outbox is over its capacity")
         self._cases[OUTBOX_FULL] += unsettled_count == self.capacity
 
-    def returned(self, event: TransferReturned, position: Position) -> None:
+    def returned(self, event: TransferReturned, position: EventPosition) -> None:
         """Check that a refund matches a rejected credit exactly, and record it."""
         outbox = self.by_route[position.partition, event.receiver]
         check(
@@ -106,7 +106,7 @@ class Outboxes:
         outbox.has_open_returns = True
         self._cases[CREDIT_RETURNED] += 1
 
-    def settled(self, event: OutboxSettled, position: Position) -> None:
+    def settled(self, event: OutboxSettled, position: EventPosition) -> None:
         """Check that a whole range was credited or returned, and complete what was credited."""
         outbox = self.by_route[position.partition, event.receiver]
         check(outbox.settled_count < event.end_offset, "the range is empty")
@@ -159,7 +159,7 @@ class Outboxes:
         if offset == expected:
             outbox.queued_count = offset + count
 
-    def received(self, event: CreditApplied | CreditRejected, position: Position) -> None:
+    def received(self, event: CreditApplied | CreditRejected, position: EventPosition) -> None:
         """Check that a credit is the next of its outbox and has the predicted outcome."""
         outbox = self.by_route[event.sender, position.partition]
         check(event.offset == outbox.received_count, f"expected offset {outbox.received_count}")

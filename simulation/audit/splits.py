@@ -21,7 +21,7 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from simulation import cases
 from simulation.audit.books import Books, check, compare
-from simulation.audit.journals import Journal, Position
+from simulation.audit.journals import EventPosition, Journal
 from simulation.audit.outboxes import Outboxes
 
 
@@ -38,7 +38,7 @@ class Splits:
         self.due: set[int] = set()
         """The partitions that have yet to record the latest split."""
 
-    def recorded(self, event: PartitionSplit, position: Position) -> None:
+    def recorded(self, event: PartitionSplit, position: EventPosition) -> None:
         """Check one journal's record of a split."""
         if not self.due:
             self._begin(event.partition_counts[-1], position.at_ms)
@@ -63,7 +63,7 @@ class Splits:
         self._cases[cases.SPLIT] += 1
         self._cases[cases.SPLIT_TWICE] += bool(before.former_counts)
 
-    def count_cases(self, event: Event, position: Position, *, is_batch: bool) -> None:
+    def count_cases(self, event: Event, position: EventPosition, *, is_batch: bool) -> None:
         """Count a checked event that depends on what happened before a split."""
         books, reached = self._books, self._cases
         match event:

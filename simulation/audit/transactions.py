@@ -44,7 +44,7 @@ from simulation import cases
 from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.draws import early_faults, shares_of, with_sources
 from simulation.audit.faults import Fault, payee_faults, payer_faults
-from simulation.audit.journals import Position
+from simulation.audit.journals import EventPosition
 from simulation.audit.phantoms import Phantoms
 from simulation.audit.records import (
     SHORTFALLS,
@@ -71,7 +71,7 @@ class Transactions:
 
     # --- the request ---
 
-    def requested(self, command: Command, event: Event, position: Position) -> None:
+    def requested(self, command: Command, event: Event, position: EventPosition) -> None:
         """Check the event that a request caused in the driver's journal, and record it."""
         key = command.from_account_id, command.transaction_id
         if self._books.is_forbidden(command.caller, key):
@@ -104,7 +104,7 @@ class Transactions:
             case _:
                 raise InvariantError("a new transaction was not decided")
 
-    def _reduce(self, transaction: Transaction, event: Event, position: Position) -> None:
+    def _reduce(self, transaction: Transaction, event: Event, position: EventPosition) -> None:
         """Give an up-to transfer the amount that its payer can afford, unless that is nothing."""
         request = transaction.request
         (transfer,) = request.transfers
@@ -123,7 +123,7 @@ class Transactions:
             need = Need(due_minor + 1, due_minor + 1)
             self._phantoms.lacked(*transaction.key, need, position.at_ms)
 
-    def _draw(self, transaction: Transaction, position: Position) -> set[Fault]:
+    def _draw(self, transaction: Transaction, position: EventPosition) -> set[Fault]:
         """Give a draw the transfers from its sources. Return the faults that precede its sizing."""
         request = transaction.request
         if faults := early_faults(self._books, transaction, position.at_ms):
@@ -164,7 +164,7 @@ class Transactions:
         return TransferDeduplicated(*key, known.ending.sequence)
 
     def _completed(
-        self, transaction: Transaction, event: TransactionCompleted, position: Position
+        self, transaction: Transaction, event: TransactionCompleted, position: EventPosition
     ) -> None:
         check(len(transaction.shares) == 1, "it has accounts in other partitions")
         self._accept(transaction, Sides.BOTH, position)
@@ -176,7 +176,7 @@ class Transactions:
         self,
         transaction: Transaction,
         event: TransactionRejected,
-        position: Position,
+        position: EventPosition,
         source_faults: set[Fault],
     ) -> None:
         _check_content(transaction, event)
@@ -197,7 +197,9 @@ class Transactions:
         transaction.is_committed, transaction.fault = False, fault
         self._end(transaction, Coordination.NONE, position)
 
-    def _begun(self, transaction: Transaction, event: TransactionBegun, position: Position) -> None:
+    def _begun(
+        self, transaction: Transaction, event: TransactionBegun, position: EventPosition
+    ) -> None:
         _check_content(transaction, event)
         command = transaction.command
         check((event.hold_id, event.caller) == (command.hold_id, command.caller), f"not {command}")
@@ -207,7 +209,7 @@ class Transactions:
 
     # --- shares ---
 
-    def reserved(self, event: ShareReserved, position: Position) -> None:
+    def reserved(self, event: ShareReserved, position: EventPosition) -> None:
         """Check that a share may be reserved, and record it."""
         transaction = self._running(event, position)
         check(event.sides, "nothing was reserved")
@@ -215,7 +217,7 @@ class Transactions:
         self._cases[cases.RESERVED_AFTER_ABORT] += transaction.is_committed is False
         self._reserve(transaction, event, position)
 
-    def posted(self, event: SharePosted, position: Position) -> None:
+    def posted(self, event: SharePosted, position: EventPosition) -> None:
         """Check that the driver commits only what all have reserved, and that others follow it."""
         transaction = self._running(event, position)
         _check_content(transaction, event)
@@ -235,7 +237,7 @@ class Transactions:
         check(named == here, f"the accounts of this share are {here}")
         self._post(transaction, event, position)
 
-    def released(self, event: ShareReleased, position: Position) -> None:
+    def released(self, event: ShareReleased, position: EventPosition) -> None:
         """Check that a share follows an abort or has a fault of its own, and record it."""
         transaction, fault = self._running(event, position), (event.reason, event.transfer_index)
         _check_content(transaction, event)
@@ -259,7 +261,7 @@ class Transactions:
             self._consume(transaction, event.payer_ids, position)
         self._release(transaction, event.reservations, position)
 
-    def finished(self, event: TransactionFinished, position: Position) -> None:
+    def finished(self, event: TransactionFinished, position: EventPosition) -> None:
         """Check that the outcome is the decision, and that no share is left."""
         key = event.from_account_id, event.transaction_id
         transaction = self._books.transactions.get(key)
@@ -289,7 +291,7 @@ class Transactions:
                 self._cases[cases.DECIDED_TAKEOVER] += 1
 
     def _running(
-        self, event: ShareReserved | SharePosted | ShareReleased, position: Position
+        self, event: ShareReserved | SharePosted | ShareReleased, position: EventPosition
     ) -> Transaction:
         """Return the transaction of an event, whose share in this partition has not ended."""
         transaction = self._books.transactions.get((event.from_account_id, event.transaction_id))
@@ -301,7 +303,7 @@ class Transactions:
 
     # --- checks ---
 
-    def _faults(self, transaction: Transaction, sides: int, position: Position) -> set[Fault]:
+    def _faults(self, transaction: Transaction, sides: int, position: EventPosition) -> set[Fault]:
         here = transaction.shares[position.partition].account_ids
         faults: set[Fault] = set()
         if sides & Sides.DEBITS:
@@ -321,7 +323,7 @@ class Transactions:
             for each in account_ids:
                 transaction.exempted_minor[each] = exempted_minor(self._books, transaction, each)
 
-    def _justify(self, transaction: Transaction, fault: Fault, position: Position) -> None:
+    def _justify(self, transaction: Transaction, fault: Fault, position: EventPosition) -> None:
         """Check a rejection. Sides that were reserved can no longer cause one."""
         faults = self._faults(transaction, transaction.unreserved(position.partition), position)
         check(fault in faults, f"the books justify only {faults}")
@@ -336,7 +338,7 @@ class Transactions:
         elif reason in cases.HOLD_CLOSED or reason is Rejection.HOLD_BINDING:
             self._cases[cases.rejected("capture", reason)] += 1
 
-    def _accept(self, transaction: Transaction, sides: int, position: Position) -> None:
+    def _accept(self, transaction: Transaction, sides: int, position: EventPosition) -> None:
         """Check that sides of a share have no fault, and let the first payer claim its hold."""
         faults = self._faults(transaction, sides, position)
         check(not faults, f"expected a rejection for {faults}")
@@ -353,7 +355,9 @@ class Transactions:
             check(hold.claimant is None, "two transactions claim one hold")
             hold.claimant = transaction
 
-    def _accept_debit(self, transaction: Transaction, payer: Account, position: Position) -> None:
+    def _accept_debit(
+        self, transaction: Transaction, payer: Account, position: EventPosition
+    ) -> None:
         self._books.check_no_debit_vote(payer.account_id)
         if spending_minor := transaction.spending_minor(payer.account_id):
             spending = Spending(position.sequence, position.at_ms, spending_minor)
@@ -374,7 +378,7 @@ class Transactions:
         self,
         transaction: Transaction,
         payer_ids: Iterable[str],
-        position: Position,
+        position: EventPosition,
         spared: Iterable[str] = (),
     ) -> None:
         """Check that exactly the free keys of this partition's permitted payers are consumed."""
@@ -394,7 +398,10 @@ class Transactions:
     # --- money ---
 
     def _reserve(
-        self, transaction: Transaction, event: TransactionBegun | ShareReserved, position: Position
+        self,
+        transaction: Transaction,
+        event: TransactionBegun | ShareReserved,
+        position: EventPosition,
     ) -> None:
         share, sides = transaction.shares[position.partition], event.sides
         check(not share.sides & sides, "a side is reserved twice")
@@ -423,7 +430,7 @@ class Transactions:
         transaction.at_ms = max(transaction.at_ms, position.at_ms)
 
     def _release(
-        self, transaction: Transaction, named: Iterable[Reservation], position: Position
+        self, transaction: Transaction, named: Iterable[Reservation], position: EventPosition
     ) -> None:
         """End a share, and release exactly what it has reserved."""
         share = transaction.shares[position.partition]
@@ -458,7 +465,7 @@ class Transactions:
         self,
         transaction: Transaction,
         event: TransactionCompleted | SharePosted,
-        position: Position,
+        position: EventPosition,
     ) -> None:
         """Post a share: all credits, then all debits."""
         _check_content(transaction, event)
@@ -495,7 +502,7 @@ class Transactions:
             if transaction.original and transaction.gain_minor(account_id) > 0:
                 self._cases[cases.REFUNDED_ABOVE_MAXIMUM] += account.is_above_maximum
 
-    def _capture(self, transaction: Transaction, position: Position) -> Capture:
+    def _capture(self, transaction: Transaction, position: EventPosition) -> Capture:
         command = transaction.command
         hold = self._books.holds[command.from_account_id, command.hold_id]
         check(hold.claimant is transaction, "it captures a hold that it has not claimed")
@@ -510,7 +517,9 @@ class Transactions:
             hold.claimant = None
             self._cases[cases.CAPTURE_ABORTED] += 1
 
-    def _end(self, transaction: Transaction, protocol: Coordination, position: Position) -> Ending:
+    def _end(
+        self, transaction: Transaction, protocol: Coordination, position: EventPosition
+    ) -> Ending:
         reason = None if transaction.fault is None else transaction.fault[0]
         balance = self._books.balance_minor(transaction.command.from_account_id)
         sequence = position.sequence

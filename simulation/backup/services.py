@@ -9,7 +9,7 @@ from typing import Final
 
 from ewallet.backup.service.bootstrap import serve_backup, serve_copier
 from ewallet.backup.service.context import BackupContext, BackupSettings
-from ewallet.backup.service.cut_writer import Limits
+from ewallet.backup.service.cut_writer import CutLimits
 from ewallet.backup.service.metrics import BackupMetrics
 from infra.backup.cut_counter import CutCounter
 from infra.broker.slot_map import read_slot_map
@@ -31,7 +31,7 @@ class BackupPlan:
 
     copier_count: int
     publishes_snapshots: bool
-    limits: Limits
+    limits: CutLimits
     marks_dir: Path | None
     """The data folder of an embedded wallet, or None in a cluster."""
     now_ms: Callable[[], int]
@@ -42,7 +42,7 @@ def choose_plan(
 ) -> BackupPlan:
     """Return a plan whose limits are so small that a short run stores and prunes full cuts."""
     listing_ms = rng.choice((0, 3_000))
-    limits = Limits(
+    limits = CutLimits(
         part_bytes=part_bytes,
         increments=rng.choice((1, 3, 8)),
         superseded_ms=rng.choice((0, 5_000)),

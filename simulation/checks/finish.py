@@ -22,7 +22,7 @@ from simulation.checks.states import replay, state_of
 from simulation.clients.owner import WatchingOwner
 from simulation.world import World
 from writer.core.machine import Machine
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 from writer.service.leader import Leader
 
 _UNFINISHED_S_MAX: Final = 60.0
@@ -167,10 +167,10 @@ class FinalChecks:
                 state_of(replayed.rules) == state_of(machine.rules),
                 f"partition {partition}: the replayed state is not the live one",
             )
-            if isinstance(machine.rules, Partition):
+            if isinstance(machine.rules, PartitionRules):
                 self._check_accounts(partition, machine.rules)
 
-    def _check_accounts(self, partition: int, rules: Partition) -> None:
+    def _check_accounts(self, partition: int, rules: PartitionRules) -> None:
         """Check that the writer's accounts match the books."""
         accounts = rules.accounts
         of = self._books.partition_of

@@ -39,7 +39,7 @@ from contracts.messages.results import Result
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
-from simulation.audit.journals import Position
+from simulation.audit.journals import EventPosition
 from simulation.audit.refunds import may_refund, refundable, sum_minor
 from simulation.audit.transactions import as_sent
 from simulation.clients.commands import ClientResponse
@@ -104,12 +104,14 @@ class Responses:
         for command in commands:
             check(command not in effective, f"{command} was rejected and took effect")
 
-    def _partition(self, response: ClientResponse, caused: list[tuple[Position, Event]]) -> int:
+    def _partition(
+        self, response: ClientResponse, caused: list[tuple[EventPosition, Event]]
+    ) -> int:
         if not caused:
             raise InvariantError(f"no event was recorded for {response.command}")
         return caused[0][0].partition
 
-    def _results(self, number: int, position: Position, event: Event) -> Iterator[Result]:
+    def _results(self, number: int, position: EventPosition, event: Event) -> Iterator[Result]:
         """Yield the correct results for an event; none while its transfer has no outcome."""
         match event:
             case AssetDefined() | AssetDefinitionDeduplicated():
@@ -140,7 +142,7 @@ class Responses:
             case _:
                 yield from self._payment(number, position, event)
 
-    def _payment(self, number: int, position: Position, event: Event) -> Iterator[Result]:
+    def _payment(self, number: int, position: EventPosition, event: Event) -> Iterator[Result]:
         if isinstance(event, TransferForbidden):
             yield self._at(number, Rejection.ACCOUNT_NOT_OWNED, "", position)  # without a balance
         elif isinstance(event, TransferRejected) and event.reason in KEY_NOT_CONSUMED:
@@ -177,7 +179,7 @@ class Responses:
             )
 
     def _at(
-        self, number: int, reason: Rejection | None, account_id: str, position: Position
+        self, number: int, reason: Rejection | None, account_id: str, position: EventPosition
     ) -> Result:
         """Return the result of an account change, or of a rejection that consumes no key."""
         account = self._auditor.books.accounts.get(account_id)

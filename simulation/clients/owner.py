@@ -4,7 +4,7 @@ import asyncio
 from random import Random
 
 from proxy.access.identity import Scope, identify
-from proxy.access.quota import Limits, Quota
+from proxy.access.quota import CallerLimits, Quota
 from proxy.live.send_queue import Update
 from simulation.audit.books import InvariantError
 from simulation.audit.records import Account
@@ -18,7 +18,7 @@ class WatchingOwner:
 
     def __init__(self, world: World, account: Account, rng: Random) -> None:
         self.identity = identify(account.history[-1].owner, [Scope.READ])
-        self.quota = Quota(None, Limits(), None)
+        self.quota = Quota(None, CallerLimits(), None)
         self._world = world
         self._account = account
         self._rng = rng

@@ -8,7 +8,7 @@ from typing import Final
 
 from contracts.cursors import EventCursor, parse_cursor
 from proxy.access.identity import UNRESTRICTED
-from proxy.access.quota import Limits, Quota
+from proxy.access.quota import CallerLimits, Quota
 from proxy.live.send_queue import Update
 from proxy.live.watches import Watches
 from simulation.audit.books import InvariantError
@@ -26,7 +26,7 @@ class Watcher:
 
     def __init__(self, world: World, changes: Changes, rng: Random) -> None:
         self.identity = UNRESTRICTED
-        self.quota = Quota(None, Limits(), None)
+        self.quota = Quota(None, CallerLimits(), None)
         self._world = world
         self._changes = changes
         self._rng = rng

@@ -29,7 +29,7 @@ from ewallet_client import (
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
 from proxy.http.port import listen
@@ -366,7 +366,7 @@ async def test_a_call_never_gets_the_key_that_other_code_adds_for_another_user(
 @pytest.mark.slow
 async def test_throttled_calls_wait_for_the_rate_limit_and_then_complete() -> None:
     async with (
-        run_wallet(callers=Callers(Limits(requests_per_s=20))) as wallet,
+        run_wallet(callers=Callers(CallerLimits(requests_per_s=20))) as wallet,
         coalescing(wallet.url, timeout_s=DEADLINE_S) as client,
     ):
         await wallet.open("issuer", overdraft="1000.00")

@@ -24,7 +24,7 @@ from contracts.memos import memo_of
 from contracts.messages import batches, frames, queries, status
 from contracts.messages.changes import account_hash
 from contracts.messages.events import JOURNAL_FORMAT
-from contracts.messages.feed import Position
+from contracts.messages.feed import FeedPosition
 from contracts.messages.results import format_decision_times
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
@@ -161,7 +161,7 @@ def _samples() -> dict[str, object]:
         "totals": encode_totals((5, -3, -2)),
         "cursor": str(cursor),
         "cursor pattern": CURSOR_PATTERN,
-        "cursor of the feed": str(FeedCursor((Position(1, 2, b"hash", 3), Position()), 1)),
+        "cursor of the feed": str(FeedCursor((FeedPosition(1, 2, b"hash", 3), FeedPosition()), 1)),
         "page token of entries": str(
             PageToken(cursor, entries_listing(queries.EntriesQuery("ann", 5)))
         ),

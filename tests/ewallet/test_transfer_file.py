@@ -16,7 +16,7 @@ from ewallet.cli.main import main
 from ewallet.cli.payment_file.columns import BATCH_ROWS
 from ewallet_client import AsyncWalletClient
 from proxy.access.callers import Callers
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -230,7 +230,9 @@ async def test_a_parquet_file_is_paid_like_any_other(wallet: HttpWallet, tmp_pat
 
 async def test_a_file_that_exceeds_the_rate_limit_is_paid_in_one_run(tmp_path: Path) -> None:
     text = HEAD + "".join(f"t{number},firm,ann,0.01,USD,\n" for number in range(4_001))
-    async with run_wallet(callers=Callers(Limits(requests_per_s=700))) as wallet:  # 3,500 in 5 s
+    async with run_wallet(
+        callers=Callers(CallerLimits(requests_per_s=700))
+    ) as wallet:  # 3,500 in 5 s
         await wallet.open("firm", overdraft="100.00")
         await wallet.open("ann")
         result = await pay(wallet, tmp_path / "may.csv", text, "--json")

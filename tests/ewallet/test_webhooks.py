@@ -19,7 +19,7 @@ from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 from standardwebhooks import Webhook
 
-from contracts.messages.feed import Position
+from contracts.messages.feed import FeedPosition
 from ewallet.cli.events.cursor import open_cursor
 from ewallet.cli.events.delivery import (
     BACKOFF_S_FIRST,
@@ -267,7 +267,10 @@ async def test_after_kill_9_the_unfinished_page_is_delivered_again(scene: Scene)
 
 @pytest.mark.parametrize(
     ("content", "message"),
-    [("", "does not hold a cursor"), (FeedCursor((Position(2, 2, b"lost", 1),)), "from a backup")],
+    [
+        ("", "does not hold a cursor"),
+        (FeedCursor((FeedPosition(2, 2, b"lost", 1),)), "from a backup"),
+    ],
     ids=["empty", "lost"],
 )
 async def test_an_unusable_cursor_stops_the_command_and_is_kept(

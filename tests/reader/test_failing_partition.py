@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 
 from contracts.accounts import Accounts
-from contracts.messages.feed import FeedQuery, FeedResponse, Position
+from contracts.messages.feed import FeedPosition, FeedQuery, FeedResponse
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.subjects import query_subject, snapshot_subject
 from infra.recovery.local_snapshots import collect_positions
@@ -147,7 +147,7 @@ async def test_a_snapshot_request_neither_stores_a_failed_frame_nor_adds_a_failu
 async def test_a_waiting_feed_query_returns_no_event_of_a_failed_frame(
     tmp_path: Path, fault: Fault, iterations: int
 ) -> None:
-    queries = [FeedQuery(Position(), limit=100)] * 2  # the second waits for the first
+    queries = [FeedQuery(FeedPosition(), limit=100)] * 2  # the second waits for the first
     async with (
         running(tmp_path, fault) as wallet,
         sent(wallet.reader.client, query_subject(0), queries) as responses,

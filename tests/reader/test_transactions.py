@@ -10,7 +10,7 @@ from contracts.limits import CHANGE_FRAME_CHANGES_MAX, PAGE_ENTRIES_MAX, TRANSAC
 from contracts.messages.changes import Change, ChangeFrame, Direction, Kind
 from contracts.messages.commands import LinkedTransfer, PlaceHold, Transaction
 from contracts.messages.events import TransactionCompleted, TransactionRejected
-from contracts.messages.feed import FeedQuery, FeedResponse, Position
+from contracts.messages.feed import FeedPosition, FeedQuery, FeedResponse
 from contracts.messages.queries import (
     ChangesQuery,
     ChangesResponse,
@@ -88,7 +88,7 @@ async def test_only_the_driver_publishes_a_transaction_whatever_partition_count_
     writer.write([("p1", 1, [driven, *[Proceed(0, choice)] * 4, *[Share(other, choice)] * 4])])
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:  # it assumes one partition
-        page = await reader.query(FeedQuery(Position(), PAGE_ENTRIES_MAX))
+        page = await reader.query(FeedQuery(FeedPosition(), PAGE_ENTRIES_MAX))
     assert isinstance(page, FeedResponse)
     published = [record.event for record in page.records]
     assert [each.transaction_id for each in published if isinstance(each, kind)] == ["here"]

@@ -39,7 +39,7 @@ from contracts.messages.events import (
 )
 from contracts.slot_map import SlotMap
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 from writer.core.rules import AwaitsOutcome
 
 _OUTCOMES: dict[type[Event], str] = {
@@ -85,12 +85,12 @@ def command(words: list[str]) -> ClientCommand:
             raise AssertionError(words)
 
 
-def check(story: str, partition: Partition | None = None) -> None:
+def check(story: str, partition: PartitionRules | None = None) -> None:
     """Run a story: each line is a command with its expected outcome, or `show account=posted …`.
 
     Sequences are counted from 1, one for each command.
     """
-    partition = partition or Partition(0, SlotMap(1))
+    partition = partition or PartitionRules(0, SlotMap(1))
     partition.evolve(EpochOpened("writer", b"k" * FINGERPRINT_KEY_BYTES), 0, 0)
     partition.outcomes.known = defaultdict(bytes)
     sequence = 0

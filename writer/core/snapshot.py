@@ -11,8 +11,8 @@ from msgspec import DecodeError, Struct, msgpack
 
 from contracts.chain import Tip
 from writer.core.fencing import Fence, Fences
-from writer.core.machine import Machine, Position
-from writer.core.partition import Partition
+from writer.core.machine import Machine, QueuePosition
+from writer.core.partition import PartitionRules
 
 
 class Head(Struct, frozen=True, array_like=True, tag=13):
@@ -25,12 +25,12 @@ class Head(Struct, frozen=True, array_like=True, tag=13):
     stream_sequence: int
     """Stream sequence of the tip's frame in the journal."""
     tip: Tip
-    position: Position
+    position: QueuePosition
     fences: tuple[Fence, ...]
 
 
 def dump_state(machine: Machine, stream_sequence: int) -> Iterator[bytes]:
-    """Return the machine's state as lazily encoded chunks: see `Partition.dump_state`.
+    """Return the machine's state as lazily encoded chunks: see `PartitionRules.dump_state`.
 
     Call it when all decisions are durable. `stream_sequence` is the offset of the tip's frame in
     the journal's stream.
@@ -52,6 +52,6 @@ def load_state(machine: Machine, chunks: Iterator[bytes]) -> Head:
     machine.tip = head.tip
     machine.position = head.position
     machine.fences = Fences(head.fences)
-    if isinstance(machine.rules, Partition):
+    if isinstance(machine.rules, PartitionRules):
         machine.rules.layer.reservations.shortfalls.sequence = head.tip.sequence
     return head

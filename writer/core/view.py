@@ -25,7 +25,7 @@ from infra.storage.sorted_runs import Run
 from writer.core.accounts.idempotency import HasContent, IdempotencyStore
 from writer.core.coordination.coordinator import Coordinator
 from writer.core.machine import Machine
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 
 
 class Payment(NamedTuple):
@@ -237,7 +237,7 @@ class KeyView:
         self._store.prefetch([fingerprint], records)
 
 
-def _outbox_view(partition: Partition, receiver: int) -> OutboxView:
+def _outbox_view(partition: PartitionRules, receiver: int) -> OutboxView:
     unsettled = [
         SentPayment(offset, sequence, _payment(transfer))
         for offset, sequence, transfer in partition.outboxes.unsettled(receiver)

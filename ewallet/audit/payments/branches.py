@@ -25,7 +25,7 @@ from contracts.partitions import COORDINATOR
 from contracts.protocols import ABORTING_STEPS, PROTOCOLS
 from contracts.protocols.lifecycle import Phase
 from contracts.slot_map import SlotMap
-from ewallet.audit.context import Context
+from ewallet.audit.context import AuditContext
 from ewallet.audit.findings import MissingCauseError, ViolationError
 from ewallet.audit.payments.content import Content, content_of, describe
 
@@ -158,7 +158,7 @@ class Branches:
         """Return the number of transfers that a branch or the coordinator has yet to finish."""
         return sum(1 for transfer in self._transfers.values() if transfer.is_in_flight)
 
-    def start(self, at: Context, event: TransferStarted) -> None:
+    def start(self, at: AuditContext, event: TransferStarted) -> None:
         """Begin a transfer."""
         key = event.from_account_id, event.transaction_id
         content = content_of(event)
@@ -173,7 +173,7 @@ class Branches:
         key = transfer.content.from_account_id, transfer.content.transaction_id
         self._transfers[key] = transfer
 
-    def step(self, at: Context, event: _StepEvent) -> Transfer:
+    def step(self, at: AuditContext, event: _StepEvent) -> Transfer:
         """Advance a partition's branch, and return its transfer."""
         transfer = self._transfers.get((event.from_account_id, event.transaction_id))
         rule = "credit" if event.step in PAYING else "protocol"
@@ -221,7 +221,7 @@ class Branches:
 
     # --- the coordinator's journal ---
 
-    def coordinate(self, at: Context, event: CoordinationBegun) -> None:
+    def coordinate(self, at: AuditContext, event: CoordinationBegun) -> None:
         """Match the beginning of a coordination with the start of its transfer."""
         content = content_of(event)
         partition = self._slots.partition_of(event.from_account_id)
@@ -236,7 +236,7 @@ class Branches:
         protocol = PROTOCOLS[event.coordination]
         self._enter(at, transfer, protocol.first_phase(event.from_account_id, event.to_account_id))
 
-    def record(self, at: Context, event: StepResponseRecorded | CoordinationTimedOut) -> None:
+    def record(self, at: AuditContext, event: StepResponseRecorded | CoordinationTimedOut) -> None:
         """Check a timeout, or match a response with what the branch did."""
         transfer = self._transfers.get((event.from_account_id, event.transaction_id))
         phase = None if transfer is None else _phase_after(transfer, event)
@@ -256,7 +256,7 @@ class Branches:
             at.check_after(transfer.steps_ms[cause], partition)
         self._enter(at, transfer, phase)
 
-    def _enter(self, at: Context, transfer: Transfer, phase: Phase) -> None:
+    def _enter(self, at: AuditContext, transfer: Transfer, phase: Phase) -> None:
         transfer.phase = phase
         for step in phase.awaited:
             transfer.requested_ms.setdefault(step, at.frame_ms)

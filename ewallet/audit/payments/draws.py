@@ -10,14 +10,16 @@ from contracts.coordination import Sides
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import NO_LIMITS, Draw, LinkedTransfer
 from contracts.messages.events import TransactionBegun, TransactionCompleted
-from ewallet.audit.context import Context
+from ewallet.audit.context import AuditContext
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.payments.shares import RULE, name_of
 
 _AMOUNT_RULE: Final = "amount"
 
 
-def check_draw(at: Context, event: TransactionCompleted | TransactionBegun, draw: Draw) -> None:
+def check_draw(
+    at: AuditContext, event: TransactionCompleted | TransactionBegun, draw: Draw
+) -> None:
     """Check that the sources pay in turn, and at most what is due. Raise ViolationError."""
     name = name_of(event)
     payer_id = event.from_account_id
@@ -43,7 +45,7 @@ def check_draw(at: Context, event: TransactionCompleted | TransactionBegun, draw
             raise ViolationError(_AMOUNT_RULE, f"{name} draws less than {source_id} could pay")
 
 
-def _could_pay_more(at: Context, transfer: LinkedTransfer) -> bool:
+def _could_pay_more(at: AuditContext, transfer: LinkedTransfer) -> bool:
     """Return whether a source has funds left, and no spending limit that could explain it."""
     number = at.books.number_of(transfer.from_account_id)
     if at.books.limits.get(number, NO_LIMITS).spending is not None:

@@ -13,7 +13,7 @@ from contracts.messages.events import (
     PlacedBy,
 )
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
-from ewallet.audit.context import Context, check_amount
+from ewallet.audit.context import AuditContext, check_amount
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.keys import HOLD_SUFFIX
 
@@ -55,7 +55,7 @@ class Holds:
             detail = f"{caller.name} ends the binding hold {hold_id} of {account_id}"
             raise ViolationError("authorisation", detail)
 
-    def place(self, at: Context, event: HoldPlaced) -> None:
+    def place(self, at: AuditContext, event: HoldPlaced) -> None:
         """Open a hold, and end the one that it replaces."""
         check_amount(event.amount_minor)
         at.check_payer(event.account_id, at.caller, passes_freeze=self._passes_freeze(at, event))
@@ -73,7 +73,7 @@ class Holds:
         hold = _Hold(event.amount_minor, event.expires_at_ms, event.placed_by is PlacedBy.OTHER)
         self._open[event.account_id, event.hold_id] = hold
 
-    def _passes_freeze(self, at: Context, event: HoldPlaced) -> bool:
+    def _passes_freeze(self, at: AuditContext, event: HoldPlaced) -> bool:
         """Return whether a hold replaces a larger one, and does not outlast it."""
         if at.journal_format < _LOWERING_FORMAT or event.replaced is None:
             return False
@@ -84,7 +84,7 @@ class Holds:
             return True
         return event.expires_at_ms != _NEVER and event.expires_at_ms <= old.expires_at_ms
 
-    def reject(self, at: Context, event: HoldRejected) -> None:
+    def reject(self, at: AuditContext, event: HoldRejected) -> None:
         """Check a rejected hold."""
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
             freed_minor = 0
@@ -94,13 +94,13 @@ class Holds:
         if event.reason not in HOLD_ID_NOT_CONSUMED:
             _consume(at, event)
 
-    def void(self, at: Context, event: HoldVoided) -> None:
+    def void(self, at: AuditContext, event: HoldVoided) -> None:
         """End a hold at a caller's request."""
         at.check_owner(event.account_id, at.caller)
         self.check_release(event.account_id, event.hold_id, at.caller)
         self._end(event.account_id, event.hold_id, event.amount_minor)
 
-    def expire(self, at: Context, event: HoldExpired) -> None:
+    def expire(self, at: AuditContext, event: HoldExpired) -> None:
         """End a hold whose time must have come."""
         hold = self._end(event.account_id, event.hold_id, event.amount_minor)
         if not 0 < hold.expires_at_ms <= at.at_ms:
@@ -122,7 +122,7 @@ class Holds:
         return self._open.pop((account_id, hold_id))
 
 
-def _check_placer(at: Context, event: HoldPlaced) -> None:
+def _check_placer(at: AuditContext, event: HoldPlaced) -> None:
     """Check that a hold says whether its caller owns the account."""
     if at.caller is None or at.journal_format < _BINDING_FORMAT:
         expected = PlacedBy.UNKNOWN
@@ -135,5 +135,5 @@ def _check_placer(at: Context, event: HoldPlaced) -> None:
         raise ViolationError("hold", detail)
 
 
-def _consume(at: Context, event: HoldPlaced | HoldRejected) -> None:
+def _consume(at: AuditContext, event: HoldPlaced | HoldRejected) -> None:
     at.consume(event.account_id, event.hold_id + HOLD_SUFFIX)

@@ -18,7 +18,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from ewallet.audit.context import Context
+from ewallet.audit.context import AuditContext
 from ewallet.audit.findings import MissingCauseError, ViolationError
 
 RULE: Final = "transaction"
@@ -71,7 +71,7 @@ def shares_of(begun: TransactionBegun, slots: SlotMap) -> dict[int, Share]:
     return shares
 
 
-def check_all_reserved(at: Context, transaction: Transaction, event: SharePosted) -> None:
+def check_all_reserved(at: AuditContext, transaction: Transaction, event: SharePosted) -> None:
     """Check that the driver commits only after every partition has reserved its whole share."""
     for partition, share in transaction.shares.items():
         _check_not_released(share, partition, event)
@@ -81,7 +81,7 @@ def check_all_reserved(at: Context, transaction: Transaction, event: SharePosted
         at.check_after(share.at_ms, partition)
 
 
-def check_committed(at: Context, transaction: Transaction, event: SharePosted) -> None:
+def check_committed(at: AuditContext, transaction: Transaction, event: SharePosted) -> None:
     """Check that another partition posts only after the driver has."""
     for partition, share in transaction.shares.items():
         _check_not_released(share, partition, event)
@@ -99,7 +99,7 @@ def _check_not_released(share: Share, partition: int, event: SharePosted) -> Non
         raise ViolationError(RULE, detail)
 
 
-def check_aborted(at: Context, transaction: Transaction, event: ShareReleased) -> None:
+def check_aborted(at: AuditContext, transaction: Transaction, event: ShareReleased) -> None:
     """Check that a partition releases a fully reserved share only after the driver has."""
     if transaction.driver_share.end is None:
         detail = f"{name_of(event)} is released here, but was not aborted"
@@ -112,7 +112,7 @@ def reason_of(share: Share) -> Rejection | None:
     return share.end.reason if isinstance(share.end, ShareReleased) else None
 
 
-def end_share(at: Context, share: Share, event: SharePosted | ShareReleased) -> None:
+def end_share(at: AuditContext, share: Share, event: SharePosted | ShareReleased) -> None:
     """End a share, and check that its event releases exactly what it reserved."""
     if held_by_account(event.reservations) != share.held_minor:
         raise ViolationError(RULE, f"{name_of(event)} does not release what it reserved")

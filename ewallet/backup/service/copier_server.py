@@ -27,7 +27,7 @@ from ewallet.backup.service.copier_messages import (
     Read,
     StoreTail,
 )
-from ewallet.backup.service.cut_writer import Limits
+from ewallet.backup.service.cut_writer import CutLimits
 from ewallet.history.stored_cuts import Cut, store_tail
 from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.locations import Location
@@ -71,7 +71,7 @@ class CopierServer:
         location: Location,
         secret: str,
         *,
-        limits: Limits,
+        limits: CutLimits,
         archive: Archive | None = None,
         data_dir: Path | None = None,
         missing_parts: Callable[[], int | None] = lambda: None,

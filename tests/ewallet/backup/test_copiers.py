@@ -24,7 +24,7 @@ from ewallet.backup.service.bootstrap import BUCKET_LIMITS
 from ewallet.backup.service.copier_client import CopierError, GroupCopiers
 from ewallet.backup.service.copier_messages import OWN_COPY
 from ewallet.backup.service.copier_server import CopierServer
-from ewallet.backup.service.cut_writer import CutWriter, Limits
+from ewallet.backup.service.cut_writer import CutLimits, CutWriter
 from ewallet.backup.service.refill import Refiller, refill
 from ewallet.cli.operator.backup_status import show_status
 from ewallet.history.source import DamagedHistoryError
@@ -86,7 +86,7 @@ class Site:
     async def copiers(self, count: int = 2) -> list[AsyncExitStack]:
         return [await self.copier(number) for number in range(count)]
 
-    async def service(self, count: int = 2, limits: Limits = SMALL, **options: Any) -> CutWriter:
+    async def service(self, count: int = 2, limits: CutLimits = SMALL, **options: Any) -> CutWriter:
         place = self.wallet.broker, self.folder, SECRET
         self.client = GroupCopiers(*place, count, self.copy_id) if count else None
         service = CutWriter(*place, limits=limits, copiers=self.client, **options)
@@ -125,7 +125,7 @@ def new_folder(path: Path) -> Folder:
 
 @pytest.mark.parametrize("limits", [SMALL, SMALL._replace(increments=300, tails=6)])
 async def test_each_cut_is_complete_and_tails_are_deleted_with_their_cuts(
-    site: Site, limits: Limits
+    site: Site, limits: CutLimits
 ) -> None:
     await site.copiers()
     service = await site.service(limits=limits)
@@ -168,7 +168,7 @@ async def test_a_restore_has_two_minutes_to_read_a_cut_however_soon_it_is_supers
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await site.copiers()
-    service = await site.service(limits=Limits(increments=0))
+    service = await site.service(limits=CutLimits(increments=0))
     began_ns = time.time_ns()
     for elapsed_s, oldest in ((0, 1), (5, 1), (10, 1), (124, 1), (125, 2), (500, 5)):
         monkeypatch.setattr(time, "time_ns", partial(int, began_ns + elapsed_s * 10**9))

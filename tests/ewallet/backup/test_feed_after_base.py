@@ -7,7 +7,7 @@ import pytest
 from msgspec import structs
 
 from contracts.messages.events import TransferCompleted
-from contracts.messages.feed import CallerQuery, CallerResponse, Position
+from contracts.messages.feed import CallerQuery, CallerResponse, FeedPosition
 from contracts.timestamps import format_timestamp
 from infra.backup.base import Base
 from proxy.gateway.gateway import Gateway
@@ -89,7 +89,7 @@ async def test_a_running_reader_serves_what_remains(tmp_path: Path, partition_co
             assert sorted(map(repr, resumed)) == sorted(map(repr, after))
 
         # A consumer that has never got to the first partition keeps its place in the others.
-        uneven = FeedCursor((Position(), *recent.positions[1:]))
+        uneven = FeedCursor((FeedPosition(), *recent.positions[1:]))
         assert (await resumed_after_loss(gateway, uneven, base)).positions[1:] == recent.positions[
             1:
         ]
@@ -126,7 +126,7 @@ async def test_the_feed_begins_at_the_base_between_two_splits(tmp_path: Path) ->
 async def feed_until_split(gateway: Gateway, cursor: FeedCursor) -> FeedCursor:
     """Return the cursor of a consumer that has read all of a wallet's only partition."""
     page = await gateway.feed.page(cursor, limit=500, wait_ms=0)
-    assert page.cursor.positions[1] == Position()
+    assert page.cursor.positions[1] == FeedPosition()
     return FeedCursor(page.cursor.positions[:1])
 
 

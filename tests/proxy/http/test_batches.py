@@ -19,7 +19,7 @@ from contracts.partitions import COORDINATOR
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from proxy.requests.json_batch import parse_transfers
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import run_wallet
@@ -277,7 +277,7 @@ async def test_single_requests_proceed_while_batches_wait(wallet: HttpWallet) ->
 async def test_a_batch_counts_as_many_requests_and_retry_after_says_how_long_they_take(
     open_wallet: Any,
 ) -> None:
-    async with open_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:  # 5 in 5 s
+    async with open_wallet(callers=Callers(CallerLimits(requests_per_s=1))) as wallet:  # 5 in 5 s
         items = [payment(f"t{number}") for number in range(1_005)]
         assert len(await send(wallet, items)) == 1_005
         async with wallet.client.post(PATH, json=items[:1]) as response:
@@ -287,7 +287,7 @@ async def test_a_batch_counts_as_many_requests_and_retry_after_says_how_long_the
 
 
 async def test_replays_do_not_use_up_the_rate_limit(open_wallet: Any) -> None:
-    async with open_wallet(callers=Callers(Limits(requests_per_s=10))) as wallet:  # 50 in 5 s
+    async with open_wallet(callers=Callers(CallerLimits(requests_per_s=10))) as wallet:  # 50 in 5 s
         items = [payment(f"t{number}") for number in range(1_000)]
         body = json.dumps(items).encode()
         earlier = parse_transfers(body, Coordination.CHOREOGRAPHY, None, is_lines=False)

@@ -14,7 +14,7 @@ from contracts.messages.commands import OpenAccount
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from proxy.gateway.held import HeldRequests
 from tests.proxy.access.issuer import Issuer, authenticator_for, guarded_wallet, key_for
 
@@ -111,7 +111,9 @@ async def test_a_caller_with_too_many_requests_is_throttled_and_others_proceed(
     keys: tuple[Authenticator, str, str],
 ) -> None:
     authenticator, ann, bob = keys
-    async with guarded_wallet(authenticator, callers=Callers(Limits(requests_per_s=1))) as wallet:
+    async with guarded_wallet(
+        authenticator, callers=Callers(CallerLimits(requests_per_s=1))
+    ) as wallet:
         connection = await connect(wallet)
         first = await ask(connection, ann)
         assert b'RateLimit-Policy: "caller";q=5;w=5\r\nRateLimit: "caller";r=4;t=1\r\n' in first
@@ -139,7 +141,9 @@ async def test_one_caller_gets_only_its_share_of_the_connections(
     keys: tuple[Authenticator, str, str],
 ) -> None:
     authenticator, ann, bob = keys
-    async with guarded_wallet(authenticator, callers=Callers(Limits(connections=2))) as wallet:
+    async with guarded_wallet(
+        authenticator, callers=Callers(CallerLimits(connections=2))
+    ) as wallet:
         connections: list[Any] = [await connect(wallet) for _ in range(3)]
         for connection in connections[:2]:
             for _ in range(3):
@@ -169,7 +173,7 @@ async def until_submitted(wallet: HttpWallet, count: int) -> None:
 
 def test_a_caller_leaves_half_of_the_held_requests_of_any_partition() -> None:
     held, route = HeldRequests[None]("proxy", 4, 1), (0, 0, False)
-    for _ in range(2 * Limits().requests):
+    for _ in range(2 * CallerLimits().requests):
         assert held.has_capacity(route)
         held.add(OpenAccount("a", "USD", 0), route, None, now_ms=0, wait_ms=1)
 
@@ -179,7 +183,7 @@ async def test_websockets_and_http_share_one_quota_of_requests_in_flight(
 ) -> None:
     authenticator, ann, bob = keys
     async with (
-        guarded_wallet(authenticator, callers=Callers(Limits(requests=3))) as wallet,
+        guarded_wallet(authenticator, callers=Callers(CallerLimits(requests=3))) as wallet,
         AsyncExitStack() as stack,
     ):
         wallet.gateway.pause()
@@ -209,7 +213,7 @@ async def test_a_request_counts_until_it_completes_even_if_its_client_has_left(
     keys: tuple[Authenticator, str, str],
 ) -> None:
     authenticator, ann, _ = keys
-    async with guarded_wallet(authenticator, callers=Callers(Limits(requests=1))) as wallet:
+    async with guarded_wallet(authenticator, callers=Callers(CallerLimits(requests=1))) as wallet:
         wallet.gateway.pause()
         leaving = asyncio.create_task(wallet.transfer("t1", "1.00", headers=bearer(ann)))
         await until_submitted(wallet, 1)
@@ -219,7 +223,7 @@ async def test_a_request_counts_until_it_completes_even_if_its_client_has_left(
 
 
 async def test_a_burst_above_the_quota_is_queued() -> None:
-    quota = Callers(Limits(requests=1)).quota_of("ann")
+    quota = Callers(CallerLimits(requests=1)).quota_of("ann")
     await quota.acquire_request()
     asyncio.get_running_loop().call_soon(quota.requests.release)
     await quota.acquire_request()
@@ -227,7 +231,7 @@ async def test_a_burst_above_the_quota_is_queued() -> None:
 
 async def test_a_queue_for_the_quota_ends_as_soon_as_there_is_room() -> None:
     """Otherwise coalesced requests would take turns for each line, and run into 429."""
-    quota = Callers(Limits(requests=100)).quota_of("ann")
+    quota = Callers(CallerLimits(requests=100)).quota_of("ann")
     order = []
 
     async def start_lines(request: str) -> None:
@@ -250,7 +254,7 @@ async def test_a_queue_for_the_quota_ends_as_soon_as_there_is_room() -> None:
 async def test_a_request_that_stops_waiting_for_the_quota_passes_its_turn_on(
     *, is_admitted: bool
 ) -> None:
-    quota = Callers(Limits(requests=1)).quota_of("ann")
+    quota = Callers(CallerLimits(requests=1)).quota_of("ann")
     await quota.acquire_request()
     leaving, staying = (asyncio.create_task(quota.acquire_request()) for _ in range(2))
     await asyncio.sleep(0)
@@ -264,7 +268,7 @@ async def test_a_request_that_stops_waiting_for_the_quota_passes_its_turn_on(
 
 
 async def test_without_authentication_no_quota_limits_requests_in_flight(open_wallet: Any) -> None:
-    async with open_wallet(callers=Callers(Limits(requests=1, connections=1))) as wallet:
+    async with open_wallet(callers=Callers(CallerLimits(requests=1, connections=1))) as wallet:
         wallet.gateway.pause()
         held = asyncio.gather(*(wallet.transfer(f"t{number}", "1.00") for number in range(5)))
         await until_submitted(wallet, 5)
@@ -277,7 +281,7 @@ async def test_a_caller_subscribes_no_faster_on_many_websockets_than_on_one(
 ) -> None:
     """The first message uses 200 s of the caller's subscription rate, so the others must wait."""
     authenticator, ann, bob = keys
-    callers = Callers(Limits(subscriptions_per_s=1, watches=201))
+    callers = Callers(CallerLimits(subscriptions_per_s=1, watches=201))
     async with guarded_wallet(authenticator, callers=callers) as wallet:
         *flood, other = [
             await wallet.client.ws_connect(SUBSCRIBE, headers=bearer(key))

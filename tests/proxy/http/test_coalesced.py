@@ -14,7 +14,7 @@ from contracts.slot_map import SlotMap
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from proxy.http.whole_response import JSON, JSON_LINES
 from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
@@ -170,7 +170,7 @@ async def test_a_stalled_partition_delays_no_other_line_and_its_own_gets_202(
 
 async def test_each_line_counts_against_the_rate_limit() -> None:
     """The bucket holds five requests, and gains one for each second that the test takes."""
-    callers = Callers(Limits(requests_per_s=1))
+    callers = Callers(CallerLimits(requests_per_s=1))
     async with run_wallet(callers=callers) as wallet:
         responses = await together(wallet, payments(200))
         throttled = [each for each in responses if each.status == 429]
@@ -183,7 +183,7 @@ async def test_each_line_counts_against_the_rate_limit() -> None:
 
 async def test_each_transfer_of_a_coalesced_transaction_counts_against_the_rate_limit() -> None:
     """The bucket holds five requests, so the first transaction leaves a debt of 11 seconds."""
-    async with run_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:
+    async with run_wallet(callers=Callers(CallerLimits(requests_per_s=1))) as wallet:
         lines = [transaction(f"t{number}", *["1.00"] * 16) for number in range(5)]
         _, *others = await together(wallet, lines, TRANSACTION)
         assert [each.status for each in others] == [429] * 4
@@ -192,7 +192,7 @@ async def test_each_transfer_of_a_coalesced_transaction_counts_against_the_rate_
 
 async def test_each_line_counts_as_a_request_in_flight_even_after_its_client_has_left() -> None:
     authenticator, ann, bank = authenticated(Scope.TRANSFER)
-    callers = Callers(Limits(requests=3))
+    callers = Callers(CallerLimits(requests=3))
     async with run_wallet(authenticator=authenticator, callers=callers) as wallet:
         wallet.gateway.pause()
         async with await start(wallet, payments(5), Authorization=ann, Prefer="wait=60") as sent:
@@ -207,7 +207,7 @@ async def test_each_line_counts_as_a_request_in_flight_even_after_its_client_has
 
 async def test_lines_beyond_the_quota_take_turns() -> None:
     authenticator, ann, _ = authenticated(Scope.TRANSFER)
-    callers = Callers(Limits(requests=1))
+    callers = Callers(CallerLimits(requests=1))
     async with run_wallet(authenticator=authenticator, callers=callers) as wallet:
         responses = await together(wallet, [b"{}"] * 3, Authorization=ann)
         assert [each.status for each in responses] == [400] * 3

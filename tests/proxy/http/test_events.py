@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.messages.events import AccountOpened
-from contracts.messages.feed import Position
+from contracts.messages.feed import FeedPosition
 from contracts.messages.frames import EventFrame, decode_events
 from contracts.money import decimals_of
 from contracts.partitions import all_partitions
@@ -201,15 +201,17 @@ async def test_the_synchronous_client_follows_the_feed(wallet: HttpWallet) -> No
 
 async def test_a_damaged_or_foreign_cursor_is_rejected_before_any_event(wallet: HttpWallet) -> None:
     cursor = await now(wallet)
-    lost = Position(2, 2, b"lost", 1)
+    lost = FeedPosition(2, 2, b"lost", 1)
     rejected = {
         "": "invalid_request",
         "ä": "invalid_request",
         cursor[:-4]: "invalid_request",
         cursor[:20] + ("B" if cursor[20] == "A" else "A") + cursor[21:]: "invalid_request",
-        str(FeedCursor((Position(),))): "history_replaced",
-        str(FeedCursor((Position(), lost))): "history_replaced",
-        str(FeedCursor((Position(), Position(2**48 - 1, 0, b"lost", 1)))): "history_replaced",
+        str(FeedCursor((FeedPosition(),))): "history_replaced",
+        str(FeedCursor((FeedPosition(), lost))): "history_replaced",
+        str(
+            FeedCursor((FeedPosition(), FeedPosition(2**48 - 1, 0, b"lost", 1)))
+        ): "history_replaced",
     }
     async with AsyncWalletClient(wallet.url) as client:
         for text, code in rejected.items():
@@ -220,19 +222,21 @@ async def test_a_damaged_or_foreign_cursor_is_rejected_before_any_event(wallet: 
 
 async def test_the_cursor_of_the_largest_wallet_fits_in_a_request(tmp_path: Path) -> None:
     world = Services(tmp_path, PARTITION_COUNT_MAX)
-    cursor = FeedCursor((Position(),) * (PARTITION_COUNT_MAX - 1))
+    cursor = FeedCursor((FeedPosition(),) * (PARTITION_COUNT_MAX - 1))
     async with world.gateway() as gateway, serve_live(world, gateway) as wallet:
         response = await wallet.client.get(f"/wallet/events?cursor={cursor}")
         assert (await response.json())["code"] == "history_replaced"
 
 
 _NUMBERS = st.integers(0, 2**48 - 1)
-_POSITIONS = st.builds(Position, _NUMBERS, _NUMBERS, st.binary(min_size=4, max_size=4), _NUMBERS)
+_POSITIONS = st.builds(
+    FeedPosition, _NUMBERS, _NUMBERS, st.binary(min_size=4, max_size=4), _NUMBERS
+)
 
 
 @given(st.lists(_POSITIONS, min_size=1, max_size=4), st.text())
 def test_a_cursor_parses_to_itself_and_other_text_to_nothing(
-    positions: list[Position], text: str
+    positions: list[FeedPosition], text: str
 ) -> None:
     cursor = FeedCursor(tuple(positions), len(positions) - 1)
     assert parse_feed_cursor(str(cursor)) == cursor

@@ -19,7 +19,7 @@ from contracts.subjects import change_subject, listen_subject, watched_subject
 from infra.fail_stop import EXIT
 from proxy.access.callers import Callers
 from proxy.access.identity import UNRESTRICTED, Identity, Scope, identify
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from proxy.gateway.gateway import Gateway
 from proxy.live.messages import AccountMessage
 from proxy.live.send_queue import Update
@@ -125,7 +125,7 @@ async def test_a_proxy_that_listens_again_reuses_no_version(world: Services) -> 
 
 
 async def test_one_caller_watches_at_most_its_share(world: Services) -> None:
-    callers = Callers(Limits(watches=2))
+    callers = Callers(CallerLimits(watches=2))
     async with world.gateway() as gateway, watches(world, gateway) as made:
         ann, bob = [Watcher(identify(name, list(Scope)), callers) for name in ("ann", "bob")]
         for watcher in (ann, bob):

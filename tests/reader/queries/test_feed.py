@@ -23,7 +23,13 @@ from contracts.messages.events import (
     TransactionCompleted,
     TransferCompleted,
 )
-from contracts.messages.feed import CallerResponse, FeedQuery, FeedRecord, FeedResponse, Position
+from contracts.messages.feed import (
+    CallerResponse,
+    FeedPosition,
+    FeedQuery,
+    FeedRecord,
+    FeedResponse,
+)
 from contracts.messages.frames import EVENT_FRAME, response_frames
 from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
@@ -38,7 +44,7 @@ from simulation.broker.broker import MemoryServer
 from tests.support.chained_frames import next_frame
 
 KEY: Final = b"the fingerprint key"
-START: Final = Position()
+START: Final = FeedPosition()
 
 
 def unused(*_: object) -> NoReturn:
@@ -64,7 +70,7 @@ class Journal:
         publisher = Publisher(unused, unused, unused, unused, unused, unused)
         self._feed = FeedQueryHandler(0, cache, Anchors(), publisher)
 
-    async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:
+    async def respond(self, after: FeedPosition | None, limit: int = 500) -> FeedResponse | Missing:
         return await self._feed.respond(FeedQuery(after, limit), self.end)
 
     async def caller(self, transaction_id: str, tip: Tip) -> CallerResponse | Missing:
@@ -73,7 +79,7 @@ class Journal:
             transaction_id, EventCursor(tip.sequence, tip.at_ms), self.end
         )
 
-    async def pages(self, after: Position = START, limit: int = 500) -> list[FeedResponse]:
+    async def pages(self, after: FeedPosition = START, limit: int = 500) -> list[FeedResponse]:
         pages: list[FeedResponse] = []
         while not pages or pages[-1].has_more:
             page = await self.respond(pages[-1].position if pages else after, limit)
@@ -86,7 +92,7 @@ class Journal:
             pages.append(page)
         return pages
 
-    async def records(self, after: Position = START, limit: int = 500) -> list[FeedRecord]:
+    async def records(self, after: FeedPosition = START, limit: int = 500) -> list[FeedRecord]:
         return [record for page in await self.pages(after, limit) for record in page.records]
 
 
@@ -150,8 +156,8 @@ async def test_a_position_of_a_lost_history_is_rejected(restored: str) -> None:
 async def test_a_position_beyond_the_end_is_rejected_only_if_the_end_is_newer() -> None:
     """Otherwise this reader may merely be behind the one that served the last page."""
     journal = Journal(openings("abc"))
-    assert await journal.respond(Position(9, 9, b"1234", at_ms=2)) is Missing.HISTORY
-    assert await journal.respond(Position(9, 9, b"1234", at_ms=3)) is Missing.SEQUENCE
+    assert await journal.respond(FeedPosition(9, 9, b"1234", at_ms=2)) is Missing.HISTORY
+    assert await journal.respond(FeedPosition(9, 9, b"1234", at_ms=3)) is Missing.SEQUENCE
 
 
 @pytest.mark.parametrize("known", ["", "ab"])

@@ -11,7 +11,7 @@ from msgspec import Raw
 from contracts.coordination import Coordination
 from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX
 from contracts.messages.commands import Transfer
-from contracts.messages.feed import FeedQuery, Position
+from contracts.messages.feed import FeedPosition, FeedQuery
 from contracts.messages.frames import RESPONSE_FRAME, query_frames
 from contracts.messages.queries import (
     AccountQuery,
@@ -88,7 +88,7 @@ async def test_a_query_that_waits_does_not_delay_the_others_in_its_frame(tmp_pat
         AccountsQuery(PAGE_ENTRIES_MAX),
         AccountsQuery(PAGE_ENTRIES_MAX, at_sequence=3),
         EntriesQuery("anna", PAGE_ENTRIES_MAX),
-        FeedQuery(Position(), PAGE_ENTRIES_MAX),
+        FeedQuery(FeedPosition(), PAGE_ENTRIES_MAX),
     ],
     ids=["on the loop", "scan and lookup", "lookup", "scan"],
 )

@@ -2,7 +2,7 @@
 
 from contracts.slot_map import SlotMap
 from tests.writer.stories import check
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 
 
 def test_a_frozen_account_receives_but_does_not_pay() -> None:
@@ -90,7 +90,7 @@ def test_an_opening_retried_after_a_change_is_still_a_duplicate() -> None:
 
 def test_accounts_of_other_partitions_cannot_be_changed() -> None:
     # Of 2 partitions foo (slot 12182) is in 1.
-    check("change foo@1 ann 0 frozen wrong_partition", Partition(0, SlotMap(2)))
+    check("change foo@1 ann 0 frozen wrong_partition", PartitionRules(0, SlotMap(2)))
 
 
 def test_a_change_keeps_the_settings_it_omits() -> None:

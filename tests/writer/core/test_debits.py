@@ -13,7 +13,7 @@ from simulation.checks.states import replay
 from tests.writer.stories import check
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine, QueuedFrame
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 
 ANN = Caller("ann", may_debit_any=False)
 BEN = Caller("ben", may_debit_any=False)
@@ -114,7 +114,7 @@ def test_a_former_owner_can_retry_its_own_transfers_and_learns_nothing_of_others
         ben: move t5 bar foo 10 USD                  awaited
         eve: move t6 bar baz 10 USD                  accepted
         """,
-        Partition(0, SlotMap(2)),
+        PartitionRules(0, SlotMap(2)),
     )
 
 
@@ -129,7 +129,7 @@ def test_the_payers_partition_checks_who_debits_it_for_another_partition() -> No
         ann: move t1 bar foo 10 USD                  awaited
         ann: move t1 foo bar 10 USD                  wrong_partition
         """,
-        Partition(0, SlotMap(2)),
+        PartitionRules(0, SlotMap(2)),
     )
 
 
@@ -151,7 +151,7 @@ def test_a_retry_must_have_the_same_reference() -> None:
         move t4 bar baz 999 USD "too much"           repeated@11
         move t4 bar baz 999 USD                      idempotency_conflict
         """,
-        Partition(0, SlotMap(2)),
+        PartitionRules(0, SlotMap(2)),
     )
 
 

@@ -5,7 +5,7 @@ import pytest
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.slot_map import SlotMap
 from tests.writer.stories import check
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 
 
 def test_a_transfer_moves_the_amount() -> None:
@@ -120,7 +120,7 @@ def test_commands_for_accounts_of_other_partitions_are_rejected() -> None:
         move t1 foo bar 1 USD                wrong_partition
         show bar=0
         """,
-        Partition(0, SlotMap(2)),
+        PartitionRules(0, SlotMap(2)),
     )
 
 

@@ -13,7 +13,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError
 from tests.writer.running import PARTITIONS, WriterCluster
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 
 pytestmark = pytest.mark.virtual_time
 
@@ -25,17 +25,17 @@ TOP_UP: Final = Transfer(BANK, ANN, 10, "USD", "top-up")
 
 def run_out_of_memory(patch: pytest.MonkeyPatch, *, after_successes: int) -> asyncio.Event:
     """Fail once, just after a writer has applied a transfer. Return an event that is set then."""
-    evolve = Partition.evolve
+    evolve = PartitionRules.evolve
     successes = count()
     has_failed = asyncio.Event()
 
-    def evolve_or_fail(partition: Partition, event: Event, sequence: int, at_ms: int) -> None:
+    def evolve_or_fail(partition: PartitionRules, event: Event, sequence: int, at_ms: int) -> None:
         evolve(partition, event, sequence, at_ms)
         if isinstance(event, TransferCompleted) and next(successes) == after_successes:
             has_failed.set()
             raise MemoryError
 
-    patch.setattr(Partition, "evolve", evolve_or_fail)
+    patch.setattr(PartitionRules, "evolve", evolve_or_fail)
     return has_failed
 
 

@@ -60,7 +60,7 @@ class CoordinatedTransfer(Struct, array_like=True):
 class Coordinator:
     """The coordinator's rules, and the state derived from its events.
 
-    The machine runs it like a `writer.core.partition.Partition`, whose interface it has.
+    The machine runs it like a `writer.core.partition.PartitionRules`, whose interface it has.
     """
 
     def __init__(self, slots: SlotMap) -> None:
