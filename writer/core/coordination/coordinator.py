@@ -25,7 +25,7 @@ from contracts.messages.events import (
     StepResponseRecorded,
     TimestampClosed,
 )
-from contracts.messages.steps import Coordinate, StepResponse, TakeStep
+from contracts.messages.steps import Acknowledgement, Coordinate, StepResponse, TakeStep
 from contracts.partitions import COORDINATOR
 from contracts.postings import account_of
 from contracts.protocols import PROTOCOLS
@@ -36,7 +36,7 @@ from writer.core.accounts.idempotency import HasContent, IdempotencyStore
 from writer.core.accounts.keys import content_of, key_of
 from writer.core.occupancy import Occupancy
 from writer.core.resends import count_tick
-from writer.core.rules import Message, Outgoing
+from writer.core.rules import Awaits, Message, Outgoing
 
 
 class CoordinatedTransfer(Struct, array_like=True):
@@ -74,6 +74,8 @@ class Coordinator:
         """
         self.unlocked: list[int] = []
         """Always empty, because the coordinator has no accounts to lock."""
+        self.woken: list[Awaits] = []
+        """Always empty, because no message waits for a settlement here."""
         self._overdue: dict[IdempotencyKey, None] = {}
         """Timed-out transfers, to abort once a commit group has room. Not derived from events."""
 
@@ -83,10 +85,23 @@ class Coordinator:
         return len(self.running)
 
     @property
+    def needs_ticks(self) -> bool:
+        """Whether any transfer may have to be resent or timed out."""
+        return bool(self.running)
+
+    @property
     def oldest_started_at_ms(self) -> int:
         """When the oldest unfinished transfer was begun, Unix ms; 0 if there is none."""
         oldest = next(iter(self.running.values()), None)
         return 0 if oldest is None else oldest.begun_at_ms
+
+    def has_all_splits(self, _number: int, _slots: SlotMap) -> bool:
+        """Return True, because the coordinator is never split."""
+        return True
+
+    def may_expire_holds(self, _at_ms: int) -> bool:
+        """Return False, because the coordinator has no holds."""
+        return False
 
     def due(self, _at_ms: int) -> list[Event]:
         """Return the events that abort transfers which waited too long for a try or a vote."""
@@ -122,6 +137,13 @@ class Coordinator:
         if running is None or _phase_after(running, response) is None:
             return None
         return StepResponseRecorded(*key, response.step, response.reason)
+
+    def decide_settlement(self, _ack: Acknowledgement) -> list[Event]:
+        """Return no events, because the coordinator has no outbox to settle."""
+        return []
+
+    def complete_settled(self) -> None:
+        """Do nothing, because the coordinator has no outbox."""
 
     def allows(self, _caller: Caller, _event: Event) -> bool:
         """Return True, because the payer's partition has checked the caller."""
@@ -181,6 +203,10 @@ class Coordinator:
         if _is_stage_partly_done(running):
             return ()  # the stage's other step has been requested already
         return self._requests_of([running])
+
+    def acknowledgements(self, _sequence: int) -> list[Outgoing]:
+        """Return no messages, because the coordinator receives no credits."""
+        return []
 
     def pending_requests(self) -> Iterable[Outgoing]:
         """Return every request that the partitions have yet to respond to."""

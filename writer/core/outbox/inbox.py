@@ -115,6 +115,8 @@ class Inboxes:
     def acknowledgements(self, sequence: int) -> list[Outgoing]:
         """Return what is owed after a commit group, whose last event has this sequence."""
         owed = self._owed
+        if not owed:
+            return []
         self._owed = defaultdict(list)
         outgoing: list[Outgoing] = []
         for sender, offsets in owed.items():
