@@ -20,7 +20,10 @@ class Preferences(Struct, frozen=True):
     """Whether the client requested the `Server-Timing` header."""
 
 
-@lru_cache(64)  # most requests have none
+NO_PREFERENCES: Final = Preferences()
+
+
+@lru_cache(64)  # a client sends the same header with every request
 def parse_preferences(header: str) -> Preferences:
     """Parse a `Prefer` header, ignoring unknown and malformed preferences.
 
