@@ -91,7 +91,10 @@ class Sender:
             connection.close()
 
     def send_load(self, plan: Plan, bodies: Sequence[bytes]) -> Sent:
-        """Send the batches, and the plan's single transfers beside them. Raise BenchError."""
+        """Send the batches, and the plan's single transfers beside them.
+
+        Raise BenchError if a request fails or gets no final outcome.
+        """
         progress = Progress("transfers", len(bodies) * plan.rows)
         batch_pause_s = plan.rows / plan.rate if plan.rate else 0.0
         has_ended = threading.Event()
@@ -171,7 +174,11 @@ class Sender:
     def _post(
         self, path: str, body: bytes, content_type: str, is_final: Callable[[bytes], bool]
     ) -> None:
-        """Repeat a request until `is_final` accepts its response. Raise BenchError."""
+        """Repeat a request until `is_final` accepts its response.
+
+        Raise BenchError on an error status that is not retryable, if no response is final in time,
+        or if the load is stopped.
+        """
         connection = self._connections.setdefault(
             threading.get_ident(), HTTPConnection(self._address, timeout=_PATIENCE_S)
         )

@@ -183,7 +183,10 @@ def _settings(
 
 
 def await_leader(servers: Sequence[Server]) -> None:
-    """Wait until NATS can place a stream on all servers. Raise BenchError."""
+    """Wait until NATS can place a stream on all servers.
+
+    Raise BenchError if the servers form no cluster in time.
+    """
     deadline = time.monotonic() + _ELECTION_SECONDS_MAX
     while not any(map(_leads_all, servers)):
         if time.monotonic() > deadline:

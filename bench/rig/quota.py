@@ -36,7 +36,10 @@ class Quota:
 
 @contextmanager
 def new_quota(name: str, root: Path = ROOT) -> Iterator[Quota]:
-    """Create a control group, whose processes must exit within the block. Raise BenchError."""
+    """Create a control group, whose processes must exit within the block.
+
+    Raise BenchError if no group with a CPU quota can be created.
+    """
     parent = root if (root / "cgroup.controllers").exists() else root / "cpu"
     folder = parent / f"ewallet-bench-{os.getpid()}-{name}"
     advice = "Run this as root, on Linux with the cgroup CPU controller, and outside a container"

@@ -95,7 +95,10 @@ def new_key(folder: Path, client: str, program: Path | None = None) -> dict[str,
 
 
 def run_ewallet(*words: str | Path, **settings: str) -> str:
-    """Run a command with these `EWALLET_*` variables, and return its output. Raise BenchError."""
+    """Run a command with these `EWALLET_*` variables, and return its output.
+
+    Raise BenchError if the command exits with an error.
+    """
     ended = subprocess.run(
         [PROGRAM, *words], env=os.environ | settings, capture_output=True, text=True, check=False
     )

@@ -12,7 +12,10 @@ from ewallet.audit.statuses import may_pay
 
 
 class AuditContext(Struct, gc=False):
-    """An event's position and caller, and the books before it. Checks raise ViolationError."""
+    """An event's position and caller, and the books before it.
+
+    A check raises ViolationError if the event breaks its rule.
+    """
 
     books: Books
     keys: ConsumedKeys

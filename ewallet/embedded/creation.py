@@ -17,7 +17,8 @@ _WRITER_ID: Final = "test-wallet"
 async def create_test_wallet(broker: Broker, slots: SlotMap, start_ms: int) -> None:
     """Begin each journal of an empty broker with the mark, dated `start_ms` (Unix ms).
 
-    Every write is conditional, so this can't mark an existing wallet. Raise BrokerError.
+    Every write is conditional, so this can't mark an existing wallet. Raise BrokerError if a wallet
+    exists, or a request to NATS fails.
     """
     await broker.ensure_streams(slots.partition_count)
     marker_revision = await broker.put(SLOT_MAP_SUBJECT, CREATING, expected_revision=0)

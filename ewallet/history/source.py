@@ -152,7 +152,10 @@ class SplitChecker:
         return SlotMap(self._splits[0][1].former_counts[0] if self._splits else self._final_count)
 
     def add(self, frame: Frame) -> None:
-        """Take a history's next frame. Raise DamagedHistoryError."""
+        """Take a history's next frame.
+
+        Raise DamagedHistoryError if the frame doesn't fit the frames and splits before it.
+        """
         partition = parent = frame.partition
         if split := split_in(frame.content):
             self._add_split(frame, split)
@@ -250,7 +253,8 @@ class History(ABC):
         """Let `frames` begin after a position without reading what precedes it, if possible.
 
         The position may precede the `base`. Return False, and change nothing, unless each journal
-        has the position's frame at its stream sequence. Raise BrokerError or OSError.
+        has the position's frame at its stream sequence. Raise BrokerError or OSError if a journal
+        can't be read at present.
         """
         for partition in all_partitions(self.partition_count):
             cursor = position.cursor(partition)
@@ -271,7 +275,8 @@ class History(ABC):
     async def fetch_base(self, partition: int, role: Role, folder: Path) -> None:
         """Put a snapshot of the `base` into a history folder, if that journal has one.
 
-        Raise DamagedHistoryError or OSError.
+        Raise DamagedHistoryError if a file of the base is damaged or missing, and OSError if it
+        can't be downloaded.
         """
         manifest = journal_base(self.base, partition).snapshot(role)
         if manifest is None:
@@ -300,7 +305,8 @@ class History(ABC):
         partitions, so each fork is made while its parent is still whole. They follow all frames of
         account partitions that precede the split.
 
-        Raise DamagedHistoryError, IncompleteHistoryError or UnsupportedFormatError, and
+        Raise DamagedHistoryError if the history is not intact, IncompleteHistoryError if it ends
+        before `until_ms`, and UnsupportedFormatError if a frame is of a newer format. Raise
         FatalError, BrokerError or OSError if the history can't be read.
         """
         self.check_covers(until_ms)

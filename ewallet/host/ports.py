@@ -15,13 +15,15 @@ bind fail, or with SO_REUSEPORT, might be chosen for the server's connections.""
 
 
 def reserve_http_port(host: str, port: int) -> int:
-    """Reserve and return `port` on `host`, or any free port for 0. Raise FatalError.
+    """Reserve and return `port` on `host`, or any free port for 0.
 
     The proxies share the port with SO_REUSEPORT. The probe binds without it, so it also fails if
     another wallet's proxies are listening. On Linux, a second socket reserves the port until this
     process exits, so that no outgoing connection takes it while no proxy is listening. That socket
     must admit the proxies, and so would admit a wallet that starts at the same time. Binding the
     UDP port of the same number is the lock that keeps such a wallet out.
+
+    Raise FatalError if the host is unknown, or the port can't be bound.
     """
     family, address = resolve(host)[0]
     with (

@@ -23,7 +23,8 @@ from infra.storage.paths import exists, find_paths, is_folder, is_link, is_mount
 def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
     """Yield an empty data folder inside a locked one. Commit it at the end, or delete it.
 
-    Its files need not be durable yet. Raise FatalError or OSError.
+    Its files need not be durable yet. Raise FatalError if an earlier split's old wallet is in the
+    way or a folder can't be moved, and OSError if the disk fails.
     """
     rollback = folder.before_split(folder.partitions)
     if exists(rollback):

@@ -100,7 +100,11 @@ def durability_warning(version: ServerVersion) -> str | None:
 
 
 def record_version(binary: Path, folder: DataFolder) -> None:
-    """Record that a server is about to run on a locked folder. Raise FatalError or OSError."""
+    """Record that a server is about to run on a locked folder.
+
+    Raise FatalError if the binary reports no version, and OSError if the record can't be read or
+    written.
+    """
     major, minor, _ = version_of(binary)
     if ServerVersion(major, minor) > _recorded_version(folder):
         make_folder(folder.store, PRIVATE_FOLDER)

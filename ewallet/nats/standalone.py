@@ -15,7 +15,11 @@ from ewallet.nats.server import nats_program
 async def server_on(
     data_dir: Path, partitions: int, nats_server: str | None
 ) -> AsyncIterator[None]:
-    """Run nats-server for a wallet with this many partitions. Raise FatalError."""
+    """Run nats-server for a wallet with this many partitions.
+
+    Raise FatalError if the folder is unusable or locked, or if no nats-server can be found or
+    started.
+    """
     folder = open_data_folder(data_dir)
     lock = await lock_folder(folder)  # held until this process ends
     binary = find_nats_server(nats_server, folder)

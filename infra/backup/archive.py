@@ -91,7 +91,7 @@ class Archive(Struct, frozen=True):
         """Return the messages from stream sequence `first` to the end of their part.
 
         The result is empty if the archive ends before `first`. Raise FatalBrokerError if that part
-        is corrupt, or ArchiveUnavailableError.
+        is corrupt, and ArchiveUnavailableError if the storage fails.
         """
         tried_start = None
         failure = None
@@ -133,8 +133,9 @@ class Archive(Struct, frozen=True):
     def store(self, journal: str, messages: Sequence[StoredMessage]) -> None:
         """Store a part and read it back. Never overwrite an intact part.
 
-        Raise OSError, CorruptFileError or ArchiveUnavailableError, or FatalBrokerError if the
-        location lacks the journal's older parts or holds a different part under this name.
+        Raise OSError or ArchiveUnavailableError if the storage fails, and CorruptFileError if the
+        part reads back damaged. Raise FatalBrokerError if the location lacks the journal's older
+        parts or holds a different part under this name.
         """
         self.location.prepare(journal, messages[0].sequence)
         _store(self.location, journal, messages)
@@ -156,7 +157,8 @@ class Archive(Struct, frozen=True):
     def lineage(self, journal: str) -> Sequence[Parent]:
         """Return a journal's ancestors, nearest first.
 
-        Raise ArchiveUnavailableError, or FatalBrokerError if their record is corrupt.
+        Raise ArchiveUnavailableError if the storage fails, and FatalBrokerError if their record is
+        corrupt.
         """
         try:
             return lineage(self.location, journal)
@@ -181,10 +183,11 @@ class Archive(Struct, frozen=True):
     ) -> StoredMessage | None:
         """Scrub the parts due in this minute: read them, repair them, verify the chain.
 
-        Parts before `first_part` are no longer needed: see `JournalBase`.
-        If the newest part was due, return its last message. No later part vouches for that message,
-        so the caller compares it with NATS. Raise UnsupportedFormatError, ArchiveUnavailableError,
-        or FatalBrokerError if a part is corrupt or missing, or the chain is broken.
+        Parts before `first_part` are no longer needed: see `JournalBase`. If the newest part was
+        due, return its last message. No later part vouches for that message, so the caller compares
+        it with NATS. Raise UnsupportedFormatError if a frame is of a newer format, and
+        ArchiveUnavailableError if the storage fails. Raise FatalBrokerError if a part is corrupt or
+        missing, or the chain is broken.
         """
         owners = self._parts(journal, first_part, refresh=minute % _LISTING_MINUTES == 0)
         parts = sorted(each for each in owners if each >= first_part)

@@ -6,7 +6,8 @@ inventory where it ends. A file is read again only if its size or its time has c
 
 Copiers store a shard for each journal, named like its stream, so none replaces another's entries.
 
-All calls block, and raise OSError and the errors of `Archive.lineage`.
+All calls block. They raise OSError if the location fails, and the errors of `Archive.lineage` if a
+journal's ancestors can't be read.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -46,7 +46,8 @@ class _Record(Struct, frozen=True):
 def lineage(location: Location, journal: str) -> Sequence[Parent]:
     """Return a journal's ancestors, nearest first; none if the location has no record.
 
-    Raise CorruptFileError, OSError or ArchiveUnavailableError.
+    Raise CorruptFileError if the record is damaged or belongs to another journal, and OSError or
+    ArchiveUnavailableError if the location can't be read.
     """
 
     def decode(file: CheckedContent) -> Sequence[Parent]:
@@ -68,7 +69,7 @@ def lineage(location: Location, journal: str) -> Sequence[Parent]:
 def store_lineage(location: Location, journal: str, parents: Sequence[Parent]) -> None:
     """Record a journal's ancestors, unless the location has an intact record.
 
-    Raise OSError or ArchiveUnavailableError.
+    Raise OSError or ArchiveUnavailableError if the location can't be read or written.
     """
     is_damaged = False
     try:

@@ -155,7 +155,10 @@ def log_rejection(problem: str) -> None:
 
 
 class SnapshotStore:
-    """The snapshots in one location. All methods raise OSError."""
+    """The snapshots in one location.
+
+    All methods raise OSError if the location or the local disk fails.
+    """
 
     def __init__(
         self,
@@ -334,10 +337,12 @@ class SnapshotStore:
         stream_sequence: int,
         base_id: str = "",
     ) -> Manifest:
-        """Store a history folder whose snapshot is at this frame. Raise CorruptFileError.
+        """Store a history folder whose snapshot is at this frame.
 
         This vouches for the files, so their journal must be authenticated up to `tip`. No process
         may be writing to the folder.
+
+        Raise CorruptFileError if a file of the folder is damaged.
         """
         files = tuple(map(_describe, snapshot_files(folder)))
         manifest = Manifest(journal, role, OLDEST_COMPATIBLE, tip, stream_sequence, files, base_id)
@@ -436,7 +441,10 @@ class SnapshotStore:
 
 
 def is_intact(location: Location, name: str, file: StoredFile) -> bool:
-    """Return whether an object has a file's content. Raise OSError."""
+    """Return whether an object has a file's content.
+
+    Raise OSError if the location can't be read.
+    """
     try:
         for _ in _read(location, name, file):
             pass

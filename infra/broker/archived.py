@@ -43,7 +43,8 @@ class JournalArchive(Protocol):
     async def read(self, journal: str, first: int) -> Sequence[StoredMessage]:
         """Return some messages from stream sequence `first` on, or none if the archive ends before.
 
-        `journal` is an `Extent.archived_as`. Raise ArchiveUnavailableError or FatalBrokerError.
+        `journal` is an `Extent.archived_as`. Raise ArchiveUnavailableError if the storage fails,
+        and FatalBrokerError if the part is corrupt.
         """
 
 
@@ -192,7 +193,10 @@ class _ArchivedConsumer:
         await self._leave_stream()
 
     async def consume_stream(self) -> Consumer:
-        """Consume the stream after the last message read. Raise JournalTruncatedError."""
+        """Consume the stream after the last message read.
+
+        Raise JournalTruncatedError if NATS no longer has that message.
+        """
         self._consumer = await self._consume(after=self._last)
         return self._consumer
 

@@ -32,10 +32,12 @@ def encode_end(stream_sequence: int) -> bytes:
 
 
 async def request_end(broker: Broker, partition: int) -> int:
-    """Ask the leader of a replicated journal for its end. Raise NoResponseError.
+    """Ask the leader of a replicated journal for its end.
 
     The frame at that stream sequence may still be in flight. If that frame is lost, the next
     epoch's first frame takes its place.
+
+    Raise NoResponseError if no leader gives a valid response in time.
     """
     response = await broker.request(end_subject(partition), b"", timeout_s=APPEND_S_MAX)
     if not response.isdigit():
@@ -47,7 +49,7 @@ async def committed_ends(broker: Broker, partitions: Collection[int]) -> dict[in
     """Return, by partition, a stored stream sequence at or after all that is committed now.
 
     The command line must also work while the writers are stopped, so for a partition without a
-    leader this function trusts NATS. Raise BrokerError.
+    leader this function trusts NATS. Raise BrokerError if a request to NATS fails.
     """
     tasks = {
         partition: spawn(_committed_end(broker, partition), expected=BrokerError)

@@ -73,7 +73,10 @@ class HighWaterMarkFile:
     """A high-water mark file, open for writing and locked against other processes."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file, or create an empty one. Raise HighWaterMarkInUseError."""
+        """Open the file, or create an empty one.
+
+        Raise HighWaterMarkInUseError if another process has it open.
+        """
         path.parent.mkdir(parents=True, exist_ok=True)
         self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:

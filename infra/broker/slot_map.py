@@ -77,7 +77,8 @@ async def ensure_slot_map(broker: Broker, wanted: SlotMap) -> SlotMap:
 async def read_slot_map(broker: Broker) -> SlotMap:
     """Return the wallet's slot map. Raise BrokerError if there is none yet.
 
-    Raise FatalBrokerError if it is damaged or a backup is being restored, and ObsoleteReleaseError.
+    Raise FatalBrokerError if it is damaged or a backup is being restored, and ObsoleteReleaseError
+    if the wallet has turned on a newer version.
     """
     return (await _read(broker)).slots
 

@@ -92,7 +92,8 @@ class ChainVerifier:
     def verify(self, message: StoredMessage) -> list[Link]:
         """Take the next message, and return the frames that it releases: at most two, in order.
 
-        Raise BrokenChainError or UnsupportedFormatError.
+        Raise BrokenChainError if the journal was modified or has lost a frame, and
+        UnsupportedFormatError if a frame is of a newer format.
         """
         if self._needs_genesis:
             self._choose_genesis(message)

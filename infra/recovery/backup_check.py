@@ -33,12 +33,19 @@ class BackupCheck(NamedTuple):
 
 
 async def wallet_timeline(broker: Broker) -> str:
-    """Return the timeline of the wallet in a broker. Raise BrokerError."""
+    """Return the timeline of the wallet in a broker.
+
+    Raise BrokerError if a request to NATS fails.
+    """
     return timeline_of((await broker.extent(journal_stream(0))).archived_as)
 
 
 async def wallet_base(broker: Broker, location: Location | None, secret: str | None) -> Base | None:
-    """Return the base of the wallet in a broker, if it has one. Raise BrokerError or OSError."""
+    """Return the base of the wallet in a broker, if it has one.
+
+    Raise BrokerError if NATS or the archive is unavailable, and OSError if the location can't be
+    read.
+    """
     if location is None:
         return None
     return await in_archive_thread(read_base, location, await wallet_timeline(broker), secret)
@@ -55,7 +62,8 @@ async def lasting_holes(
 ) -> HoleSearch:
     """Find the holes that the backup service can't fill from NATS. See `Inventory.holes`.
 
-    `only` limits the search to these partitions, unless it is None. Raise BrokerError or OSError.
+    `only` limits the search to these partitions, unless it is None. Raise BrokerError if NATS or
+    the archive is unavailable, and OSError if the location can't be read.
     """
     ends = {}
     is_any_truncated = False
@@ -98,7 +106,8 @@ async def backup_fault(
 ) -> str:
     """Return why a wallet's backup can't be restored, or "" if listings show no reason.
 
-    See `lasting_holes` for `only`. Raise BrokerError or OSError.
+    See `lasting_holes` for `only`. Raise BrokerError if NATS or the archive is unavailable, and
+    OSError if the location can't be read.
     """
     check = await check_backup(broker, archive, secret, partition_count, may_read=False, only=only)
     return check.fault
@@ -115,7 +124,8 @@ async def check_backup(
 ) -> BackupCheck:
     """Check a wallet's backup. With `may_read`, read the files that its service has not read yet.
 
-    See `lasting_holes` for `only`. Raise BrokerError or OSError.
+    See `lasting_holes` for `only`. Raise BrokerError if NATS or the archive is unavailable, and
+    OSError if the location can't be read.
     """
     location = archive.location
     if isinstance(location, Folder) and (reason := await in_archive_thread(location.why_missing)):

@@ -42,7 +42,10 @@ class DivergenceCheck:
         self._data_dir = data_dir
 
     async def attempt(self, broker: Broker) -> None:
-        """Raise FatalError if the wallet must not run, or BrokerError. Otherwise update `owed`."""
+        """Compare the wallet with its backup, and update `owed`.
+
+        Raise FatalError if the wallet must not run, and BrokerError if a request to NATS fails.
+        """
         refusal = Refusal(self._data_dir, "divergence", await wallet_timeline(broker))
         timeout_s = _OWED_S_MAX if self.owed.is_set() else _START_S_MAX
         if await refusal.decide(self._location, self._result(broker), timeout_s):
@@ -72,10 +75,13 @@ async def why_left_behind(
     cut_bytes_max: int | None = None,
     only: Collection[int] | None = None,
 ) -> str:
-    """Return why a wallet can't continue its backup, or "". Raise BrokerError or OSError.
+    """Return why a wallet can't continue its backup, or "".
 
     `numbers` are those of its newest cuts, if the caller has listed them. A cut that is larger than
     `cut_bytes_max` is skipped. `only` limits the comparison to some partitions' journals.
+
+    Raise BrokerError if NATS or the archive is unavailable, and OSError if the location can't be
+    read.
     """
     timeline = await wallet_timeline(broker)
     if numbers is None:

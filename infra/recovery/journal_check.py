@@ -95,7 +95,8 @@ async def is_anchored(broker: Broker, partition: int, tip: HighWaterMark, read: 
     frames are skipped as fenced. `read` is the stream sequence of the last message read. False
     means that NATS has truncated that message by now, so the caller must read on.
 
-    Raise BrokenChainError or BrokerError.
+    Raise BrokenChainError if NATS's frames don't continue the replay, and BrokerError if the tip's
+    message can't be read.
     """
     if not (broker.has_archive and tip.stream_sequence):
         return True

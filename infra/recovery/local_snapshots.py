@@ -267,10 +267,12 @@ async def _exchange(broker: Broker, role: Role) -> AsyncIterator[_Exchange]:
 async def collect_positions(
     broker: Broker, role: Role, partition: int, wanted: int, journal_bytes: int | None = None
 ) -> list[SnapshotPosition]:
-    """Return the snapshots of a role's running processes. Raise BrokerError.
+    """Return the snapshots of a role's running processes.
 
     A snapshot before the stream sequence `wanted` is renewed, so a later call finds a newer one. A
     large snapshot is renewed only if it is no larger than `journal_bytes`.
+
+    Raise BrokerError if the request can't be sent.
     """
     async with _exchange(broker, role) as exchange:
         await exchange.send(_PositionRequest(exchange.reply_to, partition, wanted, journal_bytes))
@@ -286,7 +288,10 @@ async def collect_positions(
 async def snapshot_bytes(
     broker: Broker, role: Role, partition: int, position: SnapshotPosition
 ) -> int:
-    """Return the size of all files of a process's present snapshot. Raise BrokerError."""
+    """Return the size of all files of a process's present snapshot.
+
+    Raise BrokerError if the process doesn't respond.
+    """
     async with _exchange(broker, role) as exchange:
         sizes = await exchange.open(partition, position.process)
     return sum(sizes.values())
@@ -300,9 +305,11 @@ async def download(  # noqa: PLR0917
     folder: Path,
     check_room: Callable[[int], None],
 ) -> None:
-    """Copy a process's present snapshot into a new history folder. Raise BrokerError or OSError.
+    """Copy a process's present snapshot into a new history folder.
 
     `check_room` gets the number of bytes before the first is written, and may raise.
+
+    Raise BrokerError if the process stops sending, and OSError if a file can't be written.
     """
     await asyncio.to_thread(folder.mkdir, parents=True)
     async with _exchange(broker, role) as exchange:

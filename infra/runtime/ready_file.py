@@ -40,7 +40,10 @@ class ReadyFile:
         self._timer = asyncio.get_running_loop().call_later(_HEARTBEAT_S, self.keep_touching)
 
     async def remove(self) -> None:
-        """Stop touching the file, and delete it unless its disk stalls. Raise OSError."""
+        """Stop touching the file, and delete it unless its disk stalls.
+
+        Raise OSError if the deletion fails.
+        """
         if self._timer:
             self._timer.cancel()
         with suppress(TimeoutError):

@@ -82,7 +82,10 @@ class S3Path:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse s3://bucket/key. Raise ValueError with a phrase that completes "it must …"."""
+        """Parse s3://bucket/key.
+
+        For an invalid address, raise ValueError with a phrase that completes "it must …".
+        """
         match = _ADDRESS.fullmatch(text)
         if match is None or {".", ".."} & set(match["key"].split("/")):
             raise ValueError("look like s3://bucket/prefix, with letters, digits and . _ - = : +")

@@ -7,7 +7,8 @@ object, which sorts last, before anything in it is deleted. A listing without it
     xxxxxxxxxxxxxxxxxxxxxxxxxxxxxx 3001 3002 3003 sentinel
     └─ first page ─┘        ▲ a search finds where the next page must begin
 
-On other stores, the first listing has the sentinel. All calls block, and raise S3Error.
+On other stores, the first listing has the sentinel. All calls block, and raise S3Error if a request
+fails.
 """
 
 from bisect import bisect_left

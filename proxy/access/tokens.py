@@ -214,7 +214,7 @@ def keys_in(document: bytes) -> dict[str, SigningKey]:
 
 
 async def _read(location: str) -> bytes:
-    """Return the content of a file or an https URL. Raise JwksError."""
+    """Return the content of a file or an https URL. Raise JwksError if it can't be read."""
     if location.startswith("https://"):
         return await _fetch(location)
     try:
@@ -224,7 +224,10 @@ async def _read(location: str) -> bytes:
 
 
 async def _fetch(url: str) -> bytes:
-    """Download a document, honouring `https_proxy` and `no_proxy`. Raise JwksError."""
+    """Download a document, honouring `https_proxy` and `no_proxy`.
+
+    Raise JwksError if the request fails, or its status is not 200.
+    """
     # Created each time, so that it trusts the authorities that SSL_CERT_FILE holds now.
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context())
     timeout = aiohttp.ClientTimeout(total=_FETCH_S)

@@ -40,7 +40,11 @@ class ClockMover:
         """The latest poll, which names the proxies that must confirm a move."""
 
     async def move(self, to_ms: int) -> None:
-        """Return once every partition and proxy has reached a time, Unix ms. Raise Problem."""
+        """Return once every partition and proxy has reached a time, Unix ms.
+
+        Raise Problem if this is no test wallet, if the time is out of range, or if the move is not
+        confirmed in time.
+        """
         self._check(to_ms)
         try:
             async with asyncio.timeout(_MOVE_S_MAX):

@@ -39,7 +39,10 @@ _TOO_MANY_LINES: Final = (
 )
 
 Pay = Callable[[App, Request, bytes], Awaitable[WholeResponse]]
-"""Responds to the body of one payment's request, or raises Problem."""
+"""Responds to the body of one payment's request.
+
+Raises Problem if the request fails before the ledger decides it.
+"""
 
 _RUNNING: Final = set[asyncio.Task[None]]()
 """Strong references to the payments, which run to completion even if their client leaves."""

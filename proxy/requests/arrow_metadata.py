@@ -48,7 +48,7 @@ class MetadataColumns:
     """The metadata columns of one stream, and which of its rows have valid metadata."""
 
     def __init__(self, columns: dict[str, pa.Array], body_bytes: int) -> None:
-        """Check at least one column, by name. Raise InvalidArrowError.
+        """Check at least one column, by name. Raise InvalidArrowError if the columns overlap.
 
         `body_bytes` is the size of the whole stream.
         """

@@ -114,9 +114,11 @@ def valid_values(
     currency: str | None = None,
     lookup: CurrencyLookup = iso_currency,
 ) -> dict[str, Any]:
-    """Return validated values, with amounts in minor units. Raise Problem listing all errors.
+    """Return validated values, with amounts in minor units.
 
     `currency` applies unless the members state one.
+
+    If any value is invalid, raise Problem with all the errors.
     """
     values, problems = validate_body(schema, members, currency, lookup=lookup)
     if problems:

@@ -64,7 +64,10 @@ class StorageFaults:
         return self._rng.choice(_SLOW_S) * self._rng.random()
 
     def attempt(self, write: Callable[[], None], *, is_part: bool = False) -> None:
-        """Carry out a write or deletion now, later or never. Raise OSError or Killed."""
+        """Carry out a write or deletion now, later or never.
+
+        If a fault strikes, raise OSError, or Killed if the fault is a crash.
+        """
         share = self._fault_share / _PARTS_PER_CUT if is_part else self._fault_share
         if not self._strikes(share):
             write()

@@ -72,7 +72,10 @@ def check_log(record: logging.LogRecord) -> None:
 
 
 class Promises:
-    """Follows the journals, the responses and the location. Its methods raise InvariantError."""
+    """Follows the journals, the responses and the location.
+
+    Its methods raise InvariantError if the backup breaks a promise.
+    """
 
     def __init__(self, world: World, auditor: Auditor) -> None:
         self._world = world

@@ -178,7 +178,10 @@ class JetStream:
         return self.value(WALLET_STREAM, SLOT_MAP_SUBJECT) is not None
 
     def stream(self, name: str) -> Stream:
-        """Return the stream. Raise JournalLostError, or BrokerError if there is none."""
+        """Return the stream.
+
+        If there is none, raise JournalLostError for a lost journal, and otherwise BrokerError.
+        """
         if name not in self.streams:
             if self.is_wallet and name.startswith(JOURNAL_STREAM_PREFIX):
                 raise JournalLostError(name)
@@ -186,7 +189,10 @@ class JetStream:
         return self.streams[name]
 
     def stored_message(self, name: str, sequence: int) -> StoredMessage | None:
-        """Return a message of a stream, None if there is none. Raise JournalTruncatedError."""
+        """Return a message of a stream, None if there is none.
+
+        Raise JournalTruncatedError if the stream has truncated it.
+        """
         stream = self.stream(name)
         if not stream.expired < sequence <= len(stream.messages):
             return None
@@ -272,7 +278,7 @@ class JetStream:
         return next((each for each in reversed(messages) if each.subject == subject), None)
 
     def offer(self, subject: str, data: bytes) -> None:
-        """Store a published message, or raise NotAcceptedError."""
+        """Store a published message. Raise NotAcceptedError if no stream accepts it."""
         if self._accepting_stream(subject) is None:
             raise NotAcceptedError(f"no stream accepts {subject}")
         self.store(subject, data)

@@ -40,7 +40,10 @@ async def sent(
 
 
 async def response_to(broker: Broker, subject: str, query: Query, timeout_s: float) -> Response:
-    """Return the first response to a query. Raise TimeoutError."""
+    """Return the first response to a query.
+
+    Raise TimeoutError if none arrives within `timeout_s`.
+    """
     async with sent(broker, subject, [query]) as responses, asyncio.timeout(timeout_s):
         return (await responses.get())[1]
 

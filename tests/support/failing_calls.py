@@ -84,7 +84,8 @@ def each_call_failing(
 ) -> None:
     """Run `work` with its first call of a kind failing, then with its second, and so on.
 
-    `work` may raise OSError. `check` runs after each attempt, and must restore the starting point.
+    `work` may raise OSError once a call has failed. `check` runs after each attempt, and must
+    restore the starting point.
     """
     for after in range(ALWAYS):
         with failing(kind, after=after) as failures:

@@ -180,9 +180,11 @@ def coordinated_transfers(machine: Machine) -> dict[IdempotencyKey, CoordinatedV
 
 
 class KeyView:
-    """The idempotency keys of one partition. Lookups block, and may raise CorruptFileError.
+    """The idempotency keys of one partition.
 
     A record has only a fingerprint of what was paid, so accounts and amounts can't be read from it.
+
+    Lookups block, and raise CorruptFileError if a file is damaged.
     """
 
     def __init__(self, machine: Machine, runs: Sequence[Run]) -> None:

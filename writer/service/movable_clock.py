@@ -37,7 +37,8 @@ async def journal_behind_ms(
 ) -> int:
     """Return how far a test wallet's journal was behind the real time at its last frame.
 
-    The machine has replayed the journal to its end, `stream_sequence`. Raise BrokerError.
+    The machine has replayed the journal to its end, `stream_sequence`. Raise BrokerError if that
+    frame can't be read.
     """
     stream = journal_stream(partition)
     last = await broker.stored_message(stream, stream_sequence)

@@ -119,7 +119,10 @@ class TransferTimes(NamedTuple):
 
 
 class Branches:
-    """The transfers in flight. Methods that take an event raise ViolationError."""
+    """The transfers in flight.
+
+    A method that takes an event raises ViolationError if the event breaks the commit protocol.
+    """
 
     def __init__(self, slots: SlotMap) -> None:
         self._slots = slots

@@ -20,7 +20,10 @@ _AMOUNT_RULE: Final = "amount"
 def check_draw(
     at: AuditContext, event: TransactionCompleted | TransactionBegun, draw: Draw
 ) -> None:
-    """Check that the sources pay in turn, and at most what is due. Raise ViolationError."""
+    """Check that the sources pay in turn, and at most what is due.
+
+    Raise ViolationError if the draw breaks a rule.
+    """
     name = name_of(event)
     payer_id = event.from_account_id
     requested_count = len(event.transfers) - len(draw.source_ids)

@@ -34,7 +34,10 @@ class _Hold(NamedTuple):
 
 
 class Holds:
-    """The open holds of all partitions. Methods raise ViolationError."""
+    """The open holds of all partitions.
+
+    A method raises ViolationError if its event breaks a rule of holds.
+    """
 
     def __init__(self) -> None:
         self._open: dict[tuple[str, str], _Hold] = {}

@@ -46,9 +46,11 @@ class NewOriginals:
 
 
 def find_original(runs: Sequence[Run], slots: SlotMap, journal: int, pair: Pair) -> Original | None:
-    """Look a pair up in a journal and its inherited past. Raise CorruptFileError.
+    """Look a pair up in a journal and its inherited past.
 
     `slots` is the slot map at the end of the index. The journal may be a later fork.
+
+    Raise CorruptFileError if a file of the index is damaged.
     """
     fingerprints = [_fingerprint(pair, journal % count, count) for count in slots.partition_counts]
     record = next(iter(sorted_runs.find(runs, fingerprints).values()), None)

@@ -115,7 +115,10 @@ class RemoteCopier:
 
 
 class GroupCopiers:
-    """All copiers of a location, as one `Copier` during a `session`. Steps raise CopierError."""
+    """All copiers of a location, as one `Copier` during a `session`.
+
+    A step raises CopierError if a copier fails.
+    """
 
     def __init__(
         self,
@@ -155,11 +158,13 @@ class GroupCopiers:
     async def session(
         self, timeline: str, partition_count: int, number: int, on_wait: Callable[[], None]
     ) -> AsyncIterator[None]:
-        """Divide the journals among the copiers, for the cuts from `number` on. Raise OSError.
+        """Divide the journals among the copiers, for the cuts from `number` on.
 
         If a copier can't join, only the first `read` fails. So the others still store their parts,
         and NATS can truncate their journals. `on_wait` is called every few seconds while copiers
         work, which limit their own stalls.
+
+        Raise OSError if the location can't be written.
         """
         self._on_wait = on_wait
         groups = divide_into_groups(partition_count, min(self._count, partition_count))

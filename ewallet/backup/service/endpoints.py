@@ -13,7 +13,7 @@ from infra.runtime.process import FatalError
 
 @asynccontextmanager
 async def served(metrics: BackupMetrics, host: str, port: int) -> AsyncIterator[None]:
-    """Serve both over HTTP. Raise FatalError."""
+    """Serve /metrics and /health. Raise FatalError if the address can't be bound."""
 
     async def scrape(_request: web.Request) -> web.Response:
         body = generate_latest(metrics.registry)

@@ -50,7 +50,11 @@ class SnapshotProcess:
         """A child that hangs must block neither the event loop nor a thread that cuts need."""
 
     async def publish(self, job: SnapshotJob) -> int:
-        """See `SnapshotBuilder.publish`. Raise FatalError or OSError."""
+        """See `SnapshotBuilder.publish`.
+
+        Raise FatalError if the job fails or the child exits, and OSError if no child can be
+        started.
+        """
         messages: list[object] = [job]
         if self._child is None or self._child.poll() is not None:
             self.close()

@@ -23,9 +23,11 @@ class StallTimeout:
         self._deadline_s = self._clock() + self._stall_s
 
     async def run(self, work: Awaitable[_T]) -> _T:
-        """Return the result of `work`, or cancel it and raise FatalError.
+        """Return the result of `work`.
 
         A system call that hangs keeps its thread, and may still take effect later.
+
+        If it makes no progress for too long, cancel it and raise FatalError.
         """
         self.note_progress()
         timeout = asyncio.timeout(None)

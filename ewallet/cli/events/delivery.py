@@ -124,7 +124,10 @@ class Receiver:
         self._keys = keys
 
     async def deliver(self, event: Event) -> None:
-        """Send an event until the response is 2xx. Raise EndpointGoneError."""
+        """Send an event until the response is 2xx.
+
+        Raise EndpointGoneError if the receiver responds with 410.
+        """
         body = msgspec.json.encode(event)
         failures = 0
         while failed := await self._attempt(event["id"], body):

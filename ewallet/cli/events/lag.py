@@ -42,7 +42,10 @@ class Lag:
 
 @contextmanager
 def serve_lag(lag: Lag, host: str, port: int) -> Iterator[None]:
-    """Serve the lag to Prometheus, from a thread. Raise UnrecoverableExit."""
+    """Serve the lag to Prometheus, from a thread.
+
+    Raise UnrecoverableExit if the address can't be bound.
+    """
     registry = CollectorRegistry()
     Gauge(LAG_METRIC, LAG_SUMMARY, registry=registry).set_function(lambda: lag.seconds(time.time()))
     try:

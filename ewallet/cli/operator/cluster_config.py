@@ -92,7 +92,10 @@ def write_files(
     partitions: int,
     tls: Mapping[str, str] = MappingProxyType({}),
 ) -> None:
-    """Write all files, readable only by their owner. Raise OSError."""
+    """Write all files, readable only by their owner.
+
+    Raise OSError if a file can't be read or written.
+    """
     text = render_cluster(
         servers,
         store,

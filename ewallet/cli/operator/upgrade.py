@@ -118,7 +118,10 @@ def _connection_name() -> str:
 
 
 async def _census(own_name: str, servers: _Servers) -> Census:
-    """Take a census of the cluster to which this command is connected. Raise FatalError."""
+    """Take a census of the cluster to which this command is connected.
+
+    Raise FatalError if a NATS server is not named or doesn't respond.
+    """
     monitor_urls = environment_of(Role.WRITER, servers)["EWALLET_NATS_MONITOR_URL"]
     return await asyncio.to_thread(take_census, monitor_urls, own_name)
 

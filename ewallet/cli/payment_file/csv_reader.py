@@ -53,7 +53,11 @@ codecs.register_error(_UNDECODABLE, lambda error: (_MARKER, getattr(error, "end"
 
 
 class CsvReader:
-    """The transfers of a CSV file. The constructor and `batches` raise InvalidFileError."""
+    """The transfers of a CSV file.
+
+    The constructor and `batches` raise InvalidFileError if the file is empty, wrongly encoded or
+    not a valid table.
+    """
 
     unit: Final = "line"
 

@@ -21,7 +21,11 @@ _EXACT_TYPES: Final = (*_TEXT_TYPES, pa.types.is_integer, pa.types.is_decimal)
 
 
 class ParquetReader:
-    """The transfers of a Parquet file. The constructor and `batches` raise InvalidFileError."""
+    """The transfers of a Parquet file.
+
+    The constructor and `batches` raise InvalidFileError if the file is damaged, or a column has an
+    unsuitable type.
+    """
 
     unit: Final = "row"
     delimiter: Final = None

@@ -325,11 +325,13 @@ def _duration_us(go_duration: str) -> int:
 
 
 def damaged_journals(url: str, peers: Collection[str] = ()) -> list[str]:
-    """Return the journals from which a server lost messages. Blocks. Raise OSError.
+    """Return the journals from which a server lost messages. Blocks.
 
     A journal with a gap is damaged. A journal that has lost its beginning looks truncated instead.
     But a real truncation is replicated, so a journal is also damaged if all `peers` have older
     messages of it. One such peer proves nothing, because that peer may lag.
+
+    Raise OSError if the server gives no valid response.
     """
     journals = _journals(url)
     damaged = {name for name, stream in journals.items() if has_gap(stream)}
@@ -352,7 +354,10 @@ def _has_more(replica: dict[str, Any] | None, stream: dict[str, Any]) -> bool:
 
 
 def _journals(url: str) -> dict[str, dict[str, Any]]:
-    """Return a server's view of each journal, by stream name. Blocks. Raise OSError."""
+    """Return a server's view of each journal, by stream name. Blocks.
+
+    Raise OSError if the server gives no valid response.
+    """
     return {
         stream["name"]: stream
         for stream in fetch_streams(url)
@@ -361,7 +366,10 @@ def _journals(url: str) -> dict[str, dict[str, Any]]:
 
 
 def fetch_streams(url: str) -> list[dict[str, Any]]:
-    """Return the state and configuration of each stream on a server. Blocks. Raise OSError."""
+    """Return the state and configuration of each stream on a server. Blocks.
+
+    Raise OSError if the server gives no valid response.
+    """
     accounts = fetch(f"{url}/jsz?accounts=1&streams=1&config=1").get("account_details", [])
     return [stream for account in accounts for stream in account.get("stream_detail", [])]
 

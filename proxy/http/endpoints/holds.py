@@ -110,7 +110,10 @@ async def _query_currency(app: App, request: Request) -> str:
 
 
 async def _find_hold(app: App, request: Request) -> HoldResponse | None:
-    """Return the request's hold, or None if its account has none. Raise any other Problem."""
+    """Return the request's hold, or None if its account has none.
+
+    Raise Problem if the query fails otherwise, as for an unknown account.
+    """
     query = HoldQuery(
         request.values["account_id"], request.values["hold_id"], owner=request.identity.owner
     )

@@ -210,7 +210,10 @@ def _forced(sale: Sale) -> str:
 
 @dataclass(frozen=True)
 class Way:
-    """A way to pay. `pay` returns the transaction id, or raises RejectedError."""
+    """A way to pay.
+
+    `pay` returns the transaction id, or raises RejectedError if the payment is rejected.
+    """
 
     pay: Callable[[Sale], str]
     prepare: Callable[[Sale], None] = lambda _sale: None

@@ -18,7 +18,11 @@ _LONG_POLL_S: Final = 20
 async def read_events(
     transport: Transport, cursor: str | None, limit: int, wait_s: int
 ) -> EventPage:
-    """Return one page. Raise RejectedError or UnavailableError."""
+    """Return one page.
+
+    Raise RejectedError if the wallet rejects the query, and UnavailableError if no attempt succeeds
+    before the deadline.
+    """
     parameters = given({"limit": limit, "cursor": cursor})
     parse = document_with("events")
     page: EventPage = await transport.query("/wallet/events", parse, parameters, wait_s)
@@ -35,7 +39,11 @@ class Feed:
         """It waits only when caught up, so "now" is resolved at once and `has_more` gets false."""
 
     async def next_page(self, transport: Transport) -> EventPage:
-        """Return the next page. Raise RejectedError, or UnavailableError after a long outage."""
+        """Return the next page.
+
+        Raise RejectedError if the wallet rejects the query, and UnavailableError after a long
+        outage.
+        """
         outage: Backoff | None = None
         while True:
             try:

@@ -46,7 +46,11 @@ class WatchedAccounts:
             yield msgspec.json.encode(message).decode()
 
     def receive(self, message: Any) -> AccountUpdate | None:
-        """Return a message if it is an update. Raise RejectedError or UnavailableError."""
+        """Return a message if it is an update.
+
+        If the message is an error, raise UnavailableError if reconnecting may help, and otherwise
+        RejectedError.
+        """
         if message["type"] in {"state", "change"}:
             update: AccountUpdate = message
             account_id = update["account_id"]
