@@ -11,8 +11,11 @@ from ewallet.audit.privileges import Privileges
 from ewallet.audit.statuses import may_pay
 
 
-class Context(Struct, gc=False):
-    """An event's position and caller, and the books before it. Checks raise ViolationError."""
+class AuditContext(Struct, gc=False):
+    """An event's position and caller, and the books before it.
+
+    A check raises ViolationError if the event breaks its rule.
+    """
 
     books: Books
     keys: ConsumedKeys

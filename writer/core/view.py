@@ -25,7 +25,7 @@ from infra.storage.sorted_runs import Run
 from writer.core.accounts.idempotency import HasContent, IdempotencyStore
 from writer.core.coordination.coordinator import Coordinator
 from writer.core.machine import Machine
-from writer.core.partition import Partition
+from writer.core.partition import PartitionRules
 
 
 class Payment(NamedTuple):
@@ -180,9 +180,11 @@ def coordinated_transfers(machine: Machine) -> dict[IdempotencyKey, CoordinatedV
 
 
 class KeyView:
-    """The idempotency keys of one partition. Lookups block, and may raise CorruptFileError.
+    """The idempotency keys of one partition.
 
     A record has only a fingerprint of what was paid, so accounts and amounts can't be read from it.
+
+    Lookups block, and raise CorruptFileError if a file is damaged.
     """
 
     def __init__(self, machine: Machine, runs: Sequence[Run]) -> None:
@@ -237,7 +239,7 @@ class KeyView:
         self._store.prefetch([fingerprint], records)
 
 
-def _outbox_view(partition: Partition, receiver: int) -> OutboxView:
+def _outbox_view(partition: PartitionRules, receiver: int) -> OutboxView:
     unsettled = [
         SentPayment(offset, sequence, _payment(transfer))
         for offset, sequence, transfer in partition.outboxes.unsettled(receiver)
