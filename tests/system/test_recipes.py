@@ -108,7 +108,7 @@ def test_a_recipe_sends_the_key_from_the_environment(name: str) -> None:
 
 def test_the_guide_quotes_every_recipe_verbatim() -> None:
     guide = (ROOT / "docs" / "guide" / "recipes.md").read_text()
-    quotes = re.findall(r"(?s)recipes/(\w+)\.py\)\n\n```python\n(.*?)```", guide)
+    quotes = re.findall(r"(?s)recipes/(\w+)\.py\):\n\n```python\n(.*?)```", guide)
     quoted = {name for name, _ in quotes}
     assert quoted == set(OUTPUTS) == {path.stem for path in RECIPES.glob("*.py")}
     for name, quote in quotes:
