@@ -44,6 +44,8 @@ class Identity(Struct, frozen=True):
     expires_at: float = inf
     """Expiry of its key or token, in Unix seconds."""
     is_token: bool = False
+    is_customer: bool = False
+    """Whether it has the kind of token that anyone may get by signing up. Others are backends."""
 
     @property
     def name(self) -> str | None:
@@ -69,8 +71,10 @@ def identify(
     key_id: str = "",
     expires_at: float | None = None,
     is_token: bool = False,
+    is_customer: bool = False,
 ) -> Identity:
     """Return the identity with this stable name, ignoring unknown scopes."""
     known = frozenset(scope for scope in Scope if scope in scopes)
     caller = Caller(name, may_debit_any=Scope.EVERY_ACCOUNT in known)
-    return Identity(caller, known, key_id, inf if expires_at is None else expires_at, is_token)
+    expiry = inf if expires_at is None else expires_at
+    return Identity(caller, known, key_id, expiry, is_token, is_customer)

@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from contracts.messages.frames import DECODE_ERRORS
-from proxy.access.identity import Identity, identify
+from proxy.access.identity import Identity, Scope, identify
 from proxy.config import TokenSettings
 from proxy.problems import UNAUTHENTICATED, UNAVAILABLE, Problem
 from proxy.requests.fields import OWNER
@@ -155,7 +155,15 @@ class Tokens:
             raise jwt.InvalidTokenError("Its subject is too long, or has spaces or non-ASCII text")
         expires_at = int(claims["exp"]) + LEEWAY_S
         scopes = self._scopes(claims)
-        return identify(name, scopes, key_id=fingerprint, expires_at=expires_at, is_token=True)
+        is_backend = Scope.EVERY_ACCOUNT in scopes or claims["sub"] in self._settings.backends
+        return identify(
+            name,
+            scopes,
+            key_id=fingerprint,
+            expires_at=expires_at,
+            is_token=True,
+            is_customer=not is_backend,
+        )
 
     def _scopes(self, claims: dict[str, Any]) -> list[str]:
         """Return the granted scopes that have the configured prefix, without that prefix."""
