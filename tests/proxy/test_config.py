@@ -88,6 +88,7 @@ TOKENS = {
         ({"EWALLET_JWT_KEYS": ""}, "EWALLET_JWT_KEYS"),
         ({"EWALLET_JWT_KEYS": "http://issuer.example/jwks.json"}, "EWALLET_JWT_KEYS"),
         ({"EWALLET_JWT_ISSUER": "a#b"}, "EWALLET_JWT_ISSUER"),
+        ({"EWALLET_JWT_BACKENDS": "payroll billing"}, "EWALLET_JWT_BACKENDS"),
         ({"EWALLET_AUTH": "0"}, "EWALLET_AUTH=1"),
         ({"EWALLET_AUTH": "yes"}, "EWALLET_AUTH"),
     ],
@@ -97,6 +98,12 @@ def test_unsafe_or_incomplete_settings_of_tokens_are_rejected(
 ) -> None:
     with pytest.raises(FatalError, match=named):
         read_proxy_settings(TOKENS | changed)
+
+
+def test_the_subjects_of_backends_are_separated_by_commas() -> None:
+    tokens = read_proxy_settings(TOKENS | {"EWALLET_JWT_BACKENDS": "payroll, a1@clients"}).tokens
+    assert tokens is not None
+    assert tokens.backends == ("payroll", "a1@clients")
 
 
 def test_other_machines_reach_only_a_wallet_with_authentication() -> None:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from bench.loads.floods import head
 from contracts.messages.commands import OpenAccount
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
 from proxy.access.quota import Limits
+from proxy.access.tokens import LEEWAY_S, Tokens
 from proxy.gateway.held import HeldRequests
 from tests.proxy.access.issuer import Issuer, authenticator_for, guarded_wallet, key_for
 
@@ -88,6 +91,98 @@ async def test_customers_tokens_leave_connections_for_api_keys(tmp_path: Path) -
             assert b"account_not_found" in await ask(connections[-1], key)
         assert b"account_not_found" in await ask(connections[0], issuer.token(sub="customer-0"))
         for _, writer in connections:
+            writer.close()
+
+
+WITHOUT_CREDENTIALS = {
+    "a health check": head("GET /healthz", {}),
+    "an unknown path": head("GET /nowhere", {}),
+    "a query": head("GET /wallet/accounts/none", {}),
+    "a preflight": head("OPTIONS /wallet/transfer", {"Access-Control-Request-Method": "POST"}),
+}
+
+
+async def is_kept_after(connection: Connection, request: bytes) -> bool:
+    """Send a request, and return whether the server keeps the connection open afterwards."""
+    reader, writer = connection
+    writer.write(request)
+    if b"Connection: close" not in await reader.readuntil(b"}"):
+        return True
+    assert await reader.read() == b""
+    return False
+
+
+@pytest.mark.slow
+async def test_an_expired_token_keeps_no_connection_but_a_renewed_one_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    issuer = Issuer(tmp_path)
+    expires_at = time.time() + 600
+    expiring = issuer.token(sub="eve", exp=expires_at)
+    renewed = issuer.token(sub="eve", exp=expires_at + 600)
+    health_check = WITHOUT_CREDENTIALS["a health check"]
+    async with guarded_wallet(authenticator_for(issuer), connections_max=6) as wallet:
+        kept, *others = [await connect(wallet) for _ in range(5)]
+        for connection in (kept, *others):
+            assert b"account_not_found" in await ask(connection, expiring)
+            assert await is_kept_after(connection, health_check)
+        assert b"account_not_found" in await ask(kept, renewed)
+        late = await connect(wallet)
+        assert b"too_many_connections" in await ask(late, issuer.token(sub="ann"))
+
+        monkeypatch.setattr(time, "time", lambda: expires_at + LEEWAY_S)
+        for connection, request in zip(others, WITHOUT_CREDENTIALS.values(), strict=True):
+            assert not await is_kept_after(connection, request)
+        assert await is_kept_after(kept, health_check)
+        assert b"account_not_found" in await ask(late, issuer.token(sub="ann"))
+        for _, writer in (kept, late, *others):
+            writer.close()
+
+
+@pytest.mark.parametrize("request_", WITHOUT_CREDENTIALS)
+async def test_a_revoked_key_keeps_no_connection(
+    keys: tuple[Authenticator, str, str], request_: str
+) -> None:
+    authenticator, ann, _ = keys
+    async with guarded_wallet(authenticator) as wallet:
+        connection = await connect(wallet)
+        assert b"account_not_found" in await ask(connection, ann)
+        assert await is_kept_after(connection, WITHOUT_CREDENTIALS[request_])
+        authenticator.use_keys([])
+        assert not await is_kept_after(connection, WITHOUT_CREDENTIALS[request_])
+        connection[1].close()
+
+
+async def test_without_authentication_a_health_check_keeps_its_connection(
+    wallet: HttpWallet,
+) -> None:
+    connection = await connect(wallet)
+    assert b"account_not_found" in await ask(connection)
+    assert await is_kept_after(connection, WITHOUT_CREDENTIALS["a health check"])
+    connection[1].close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("subject", "scope", "is_backend"),
+    [("eve", "read", False), ("eve", "read every-account", True), ("payroll", "read", True)],
+)
+async def test_a_customer_gets_128_connections_and_a_backend_more(
+    tmp_path: Path, subject: str, scope: str, *, is_backend: bool
+) -> None:
+    issuer = Issuer(tmp_path)
+    authenticator = Authenticator(tokens=Tokens(issuer.settings(backends=("billing", "payroll"))))
+    async with guarded_wallet(authenticator) as wallet:
+        *allowed, extra = [await connect(wallet) for _ in range(129)]
+        for number, connection in enumerate(allowed):  # the limit is per subject, not per token
+            token = issuer.token(sub=subject, scope=scope, jti=str(number % 2))
+            assert b"account_not_found" in await ask(connection, token)
+        renewed = issuer.token(sub=subject, scope=scope, jti="renewed")
+        assert b"account_not_found" in await ask(allowed[0], renewed)
+        response = await ask(extra, renewed)
+        assert (b"account_not_found" if is_backend else b"You have 128 connections") in response
+        assert b"account_not_found" in await ask(extra, issuer.token(sub="ann", scope="read"))
+        for _, writer in (*allowed, extra):
             writer.close()
 
 
