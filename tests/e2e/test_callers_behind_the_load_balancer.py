@@ -1,8 +1,9 @@
 """Behind a real HAProxy, no caller reaches into another's request or takes all connections."""
 
 import asyncio
+import json
 import re
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
 SHARING: Final = {"http-reuse never": "http-reuse always"}
 """Removes the load balancer's defence, so that only the proxy's is tested."""
+ORIGIN: Final = "https://app.example"
 USD: Final = {"currency": "USD"}
 
 
@@ -44,6 +46,7 @@ def wallet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Wallet]:
     issuer = Issuer(folder)
     stack = Stack(folder / "data", EWALLET_AUTH="1", EWALLET_JWT_KEYS=str(issuer.jwks))
     try:
+        stack.configure(EWALLET_HTTP_ORIGINS=ORIGIN)
         stack.configure(EWALLET_JWT_ISSUER=NAME, EWALLET_JWT_AUDIENCE=AUDIENCE).start()
         yield Wallet(stack, issuer, key("platform", "issue", "every-account"), key("eve"))
     finally:
@@ -143,6 +146,138 @@ async def test_customers_leave_room_for_api_keys_in_the_load_balancer(
         assert statuses.count(b"101") == 12
         async with client.put("/wallet/accounts/late", json=USD) as opened:
             assert opened.status == 201
+
+
+ALWAYS_CROWDED: Final = {"fe_conn gt 7000": "fe_conn gt 0"}
+FORGED: Final = {"Authorization": "Bearer ewk_forged"}
+
+
+def request(target: str, headers: Mapping[str, str], body: object = None) -> bytes:
+    if body is None:
+        return head(target, headers)
+    data = json.dumps(body).encode()
+    framing = {"Content-Type": "application/json", "Content-Length": str(len(data))}
+    return head(target, {**headers, **framing}) + data
+
+
+async def status_and_fate(port: int, sent: bytes) -> tuple[int, str]:
+    """Return the status of a request, and whether its connection was then "kept" or "closed"."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with closing(writer):
+        writer.write(sent)
+        response = (await reader.readuntil(b"\r\n\r\n")).lower()
+        status = int(response.split()[1])
+        if b"connection: close" in response:
+            await reader.read()  # a stranger doesn't close, so the load balancer must
+            return status, "closed"
+        if not sent.startswith(b"HEAD"):
+            await reader.readexactly(int(re.findall(rb"content-length: (\d+)", response)[0]))
+        writer.write(b"\r\n" + head("GET /healthz", {}))  # the line break ends an unfinished body
+        assert (await reader.readline()).startswith(b"HTTP/1.1 200")
+        return status, "kept"
+
+
+async def test_a_stranger_keeps_none_of_the_load_balancers_reserved_connections(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    token = wallet.issuer.token(sub="eve")
+    unfinished = {"Content-Length": "2"}
+    chunked = {"Transfer-Encoding": "chunked"}
+    preflight = {"Access-Control-Request-Method": "POST", "Origin": ORIGIN}
+    second_credential = {"authorization": f"Bearer {token}"}
+    attempts = {
+        "health check": request("GET /healthz", {}),
+        "readiness check": request("HEAD /readyz", FORGED),
+        "health check without its body": request("GET /healthz", unfinished),
+        "health check without its chunks": request("GET /healthz", chunked),
+        "posted health check without its body": request("POST /healthz", unfinished),
+        "unknown path": request("GET /nowhere", FORGED),
+        "unknown path of the API": request("GET /wallet/nowhere", FORGED),
+        "unknown path, whose response has no code": request("HEAD /wallet/nowhere", FORGED),
+        "unknown path without its body": request("POST /wallet/nowhere", FORGED | unfinished),
+        "large header": request("GET /wallet/status", FORGED | {"Cookie": "x" * 17_000}),
+        "path that looks like a code": request('GET /wallet/"code":"account_not_found"', FORGED),
+        "dot segments": request("GET /wallet/../healthz", FORGED),
+        "wrong method": request("DELETE /wallet/transfer", FORGED),
+        "preflight": request("OPTIONS /wallet/transfer", FORGED | preflight),
+        "page": request("GET /docs", FORGED),
+        "sign-in with a token": request("POST /session", FORGED, {"key": token}),
+        "sign-out": request("DELETE /session", FORGED),
+        "forged key": request("GET /wallet/accounts/none", FORGED),
+        "forged key without its body": request("POST /wallet/transfer", FORGED | unfinished),
+        "two credentials": request("GET /wallet/accounts/none", second_credential | FORGED),
+        "token": request("GET /wallet/accounts/none", second_credential),
+    }
+    no_timeout = {"timeout client 75s": "timeout client 1h"}
+    async with balanced(wallet, tmp_path, ALWAYS_CROWDED | no_timeout) as (port, _):
+        fates = {name: await status_and_fate(port, sent) for name, sent in attempts.items()}
+    assert {name: status for name, (status, fate) in fates.items() if fate == "kept"} == {}
+    assert fates["health check"] == (200, "closed")
+    assert fates["forged key"] == fates["token"] == (503, "closed")
+
+
+async def test_a_real_key_keeps_its_reserved_connection_even_after_a_rejection(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    def pay(transaction_id: str, payee: str, amount: str, key: dict[str, str]) -> bytes:
+        leg = {"from_account_id": "till", "to_account_id": payee, "amount": amount}
+        return request("POST /wallet/transfer", key, USD | leg | {"transaction_id": transaction_id})
+
+    key = wallet.platform
+    statuses = [
+        (request("PUT /wallet/accounts/till", key, USD | {"overdraft_limit": "5"}), 201),
+        (request("PUT /wallet/accounts/till", key, {"currency": "EUR"}), 409),
+        (request("PUT /wallet/accounts/buyer", key, USD), 201),
+        (pay("paid", "buyer", "5", key), 201),
+        (pay("unfunded", "buyer", "5", key), 422),
+        (pay("misdirected", "nobody", "5", key), 404),
+        (pay("invalid", "buyer", "five", key), 400),
+        (pay("stolen", "buyer", "5", wallet.eve), 403),
+        (request("GET /wallet/accounts/till", key), 200),
+        (request("GET /wallet/accounts/none", key), 404),
+        (request("GET /session", key), 200),
+    ]
+    async with balanced(wallet, tmp_path, ALWAYS_CROWDED) as (port, _):
+        fates = [await status_and_fate(port, sent) for sent, _status in statuses]
+    assert fates == [(status, "kept") for _sent, status in statuses]
+
+
+async def test_with_room_to_spare_the_load_balancer_keeps_everybodys_connections(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    async with balanced(wallet, tmp_path, {}) as (port, _):
+        assert await status_and_fate(port, request("GET /healthz", {})) == (200, "kept")
+        assert await status_and_fate(port, request("GET /nowhere", {})) == (404, "kept")
+
+
+async def served_from(address: str, count: int, port: int, held: AsyncExitStack) -> int:
+    """Open connections from an address and leave them idle. Return how many were served."""
+    served = 0
+    for _ in range(count):
+        with suppress(ConnectionError):
+            reader, writer = await asyncio.open_connection(
+                "127.0.0.1", port, local_addr=(address, 0)
+            )
+            held.callback(writer.close)
+            writer.write(head("HEAD /healthz", {}))
+            served += (await reader.readline()).startswith(b"HTTP/1.1 200")
+    return served
+
+
+@pytest.mark.parametrize("is_on", [False, True], ids=["by default", "as in the guide"])
+async def test_the_guides_limit_for_each_address_spares_other_addresses_and_backends(
+    wallet: Wallet, tmp_path: Path, *, is_on: bool
+) -> None:
+    guide = (REPOSITORY / "docs" / "operate" / "access.md").read_text()
+    (lines,) = re.findall(r"(?s)```haproxy\n(.*?)```", guide)
+    limit = int(re.findall(r"conn_cur gt (\d+)", lines)[0])
+    stranger, customer, backend = "127.0.0.2", "127.0.0.3", "127.0.0.4"
+    section = "frontend api\n"
+    changes = {section: section + lines.replace("203.0.113.7", backend)} if is_on else {}
+    async with balanced(wallet, tmp_path, changes) as (port, _), AsyncExitStack() as held:
+        assert await served_from(stranger, limit + 5, port, held) == limit + (0 if is_on else 5)
+        assert await served_from(customer, 5, port, held) == 5
+        assert await served_from(backend, limit + 5, port, held) == limit + 5
 
 
 async def test_the_load_balancer_has_enough_sockets_for_all_clients_that_it_admits(
