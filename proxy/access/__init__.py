@@ -13,6 +13,7 @@ payment debits is checked by the writer, which knows the current owner
     quota           what one caller may use of a proxy process
     callers         keeps every caller's quota, and the connections that have no caller yet
     rates           rate limits
+    batch_slots     limits the batches in memory, and reserves some slots for backends
 
 Invariants:
 
