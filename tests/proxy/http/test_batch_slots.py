@@ -18,7 +18,7 @@ from contracts.coordination import Coordination
 from contracts.limits import ELECTION_MS_MAX, WAIT_MS_DEFAULT
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
-from proxy.access.quota import Limits
+from proxy.access.quota import CallerLimits
 from proxy.access.tokens import Tokens
 from proxy.http.app import App
 from proxy.http.server import HttpServer
@@ -51,7 +51,7 @@ _PAYMENT: Final = {
     "currency": "USD",
 }
 _OPENING: Final = {"account_id": "bob", "currency": "USD"}
-_LIMITS: Final = Limits()
+_LIMITS: Final = CallerLimits()
 
 TRANSFERS: Final = Batch(
     "/wallet/transfers", JSON, json.dumps([_PAYMENT]).encode().ljust(600), _LIMITS.json_batches
