@@ -1,4 +1,9 @@
-"""An event frame under construction."""
+"""An event frame under construction.
+
+A frame doesn't name the sender of each event separately. If three events come from requests 7, 8
+and 9 of one proxy, the frame has a single `Source` for them: the proxy's id, the first number 7,
+and the count 3. From that source, a reader works out where to push each result.
+"""
 
 from itertools import repeat
 
@@ -29,7 +34,8 @@ class Draft:
         self.sequence = tip.sequence
         """Sequence of the last event added."""
         self.at_ms = at_ms
-        """Time of the events, Unix ms: the writer's, or the partition's if that is ahead."""
+        """The time of all the events, by the hybrid logical clock, Unix ms. Never before `now_ms`.
+        """
         self.deadline_ms = NO_DEADLINE
         """The earliest deadline of the commands that caused the events."""
         self.events: list[Event] = []
@@ -57,10 +63,11 @@ class Draft:
         self._runs.append(_Run(sender_id, number, 1))
 
     def sources(self, sender_id: str, first_number: int) -> list[Source]:
-        """Return the frame's sources, given the origin of the latest queued frame consumed.
+        """Return the frame's sources.
 
-        A replay takes its position in the queue from the last source. So if that is not the queued
-        frame's, a source without events is added.
+        `sender_id` and `first_number` identify the last frame that was taken from the queue. A
+        replay reads its position in the queue from the last source. If the last source doesn't
+        match that queued frame, one more source is added, which has no events.
         """
         sources = [
             Source(run.sender_id, run.first_number, self.at_ms, run.count) for run in self._runs

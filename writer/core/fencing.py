@@ -1,17 +1,22 @@
 """Request fencing: makes a provisional rejection final for the request that received it.
 
-A provisional rejection depends on state that can change, and consumes no idempotency key. Another
-copy of the same command could therefore succeed later: one that was delayed, one that waits for a
-lock, or the very same one, which a new leader reads from the queue again.
+Suppose that Ann pays from an account that she doesn't own, and is rejected with ACCOUNT_NOT_OWNED.
+That rejection is *provisional*: it depends on state that can change, and consumes no idempotency
+key. If Ann then becomes the owner, another copy of her command could still succeed, although she
+was told that it had failed. That copy might have been delayed, or be waiting for a lock. It might
+even be the very same copy, which a new leader reads from the queue again.
 
-A proxy numbers its copies in ascending order and reports such a rejection only for the newest one.
-So it is enough to keep the highest rejected number of each proxy and caller, and to drop commands
-at or below it. The proxy resends a dropped command under a new number if it still needs a result.
-Fences are per caller and per kind of rejection, so that they delay few other commands: a rejected
-void says nothing about the caller's batches, which it may have overtaken.
+A proxy numbers the copies that it sends in ascending order, and reports a provisional rejection
+only if it is for the newest copy. The writer therefore only has to remember the number of the
+rejected copy, and drop commands with that or a lower number. That record is a *fence*.
 
-A fence is forgotten after FENCE_MS. The proxy checks that every copy's deadline is earlier than
-that, or else doesn't report the rejection (`proxy.gateway.journal_clock.is_fenced`).
+A fence may also drop an unrelated command with a lower number. That costs only time, because the
+proxy resends the command under a new number. To delay few commands, each proxy has a separate fence
+for each caller and each kind of rejection. For example, a rejected void doesn't block the caller's
+earlier batches, which the void may have overtaken.
+
+A fence is kept for at least FENCE_MS. The proxy reports the rejection only if all copies will have
+expired by then (`proxy.gateway.journal_clock.is_fenced`).
 
 Fencing of stale leaders is a separate mechanism: see `contracts.chain`.
 """
@@ -114,7 +119,10 @@ class Fences:
     def advance(
         self, sender_id: str, caller: Caller | None, number: int, event: Event, at_ms: int
     ) -> None:
-        """Record one of FENCING_EVENTS unless its reason is final, and forget expired fences."""
+        """Raise a fence for one of FENCING_EVENTS, unless the event is a final rejection.
+
+        Then forget the fences that are older than FENCE_MS, but keep the newest FENCES_MIN.
+        """
         reason = getattr(event, "reason", None)
         if reason is not None and reason not in PROVISIONAL:
             return

@@ -1,8 +1,13 @@
 """Group commit across the partitions of one process.
 
-A partition with a frame to append waits until all other partitions' frames are acknowledged, and
-then they all append together. As a result, one partition's steps make it into the next frame of
-another, and readers receive several frames at once.
+Suppose that one writer leads partitions 0 and 1, and that Ann in 0 pays Bob in 1. Partition 0 sends
+the credit once its frame is durable. If partition 1 had begun an append just before that, the
+credit would have to wait for the append after it.
+
+So the partitions of a process append in *rounds*. Before a partition decides its next commit group,
+it waits until NATS has acknowledged all frames of the previous round, but no longer than
+GROUP_COMMIT_WAIT_S_MAX. Bob's credit then gets into the next frame of partition 1, and readers
+receive several frames at once.
 """
 
 import asyncio
@@ -15,11 +20,15 @@ GROUP_COMMIT_WAIT_S_MAX: Final = 0.02
 
 
 class GroupCommit:
-    """Groups one process's appends into rounds. A round is open until its first frame is sent."""
+    """Groups one process's appends into rounds.
+
+    A partition may decide and append while a round is *open*. The round closes one iteration of the
+    event loop after its first frame is sent.
+    """
 
     def __init__(self) -> None:
         self._in_flight = set[asyncio.Future[int]]()
-        """Acknowledgements that the next round waits for."""
+        """The acknowledgements from NATS that the next round waits for."""
         self._is_open = asyncio.Event()
         self._is_open.set()
         self._timer: asyncio.TimerHandle | None = None
@@ -48,7 +57,7 @@ class GroupCommit:
 
     @fail_stop
     def _open(self) -> None:
-        """Open the next round. After a timeout, it no longer waits for the frames in flight."""
+        """Open the next round. If the timer calls this, stop waiting for the frames in flight."""
         self._in_flight.clear()
         self._is_open.set()
         if self._timer is not None:

@@ -1,7 +1,14 @@
 """The state of an idempotency key: free, in flight or decided.
 
-A key is in flight while its transfer or transaction waits for another partition, whichever engine
-runs it. It gets a record in the idempotency store only with its outcome, as records are immutable.
+Suppose that Ann pays Bob under the id `order-1`. Her account id and `order-1` form the key.
+
+- The key is *free* until the writer decides her first attempt.
+- If Bob is in another partition, the key is *in flight* until the transfer has an outcome. That
+  holds for transactions too, and for every commit protocol. `Keys.claims` has these keys.
+- The key is *decided* once the transfer has completed or been rejected. Only then does the key get
+  a record in the idempotency store, because a record of an outcome can't be changed later.
+
+The rejections in KEY_NOT_CONSUMED leave the key as it was.
 """
 
 from collections.abc import Callable, Collection
@@ -47,7 +54,7 @@ class InFlight(Struct, frozen=True, gc=False):
 
 
 class Claim(Protocol):
-    """Something unfinished that has one key, or a whole range of them."""
+    """An unfinished payment that occupies one key, or a range of transfers that occupies many."""
 
     def in_flight(self, fingerprint: bytes, /) -> InFlight:
         """Return the state of one of its keys."""
@@ -59,7 +66,9 @@ class Keys:
     def __init__(self, outcomes: IdempotencyStore) -> None:
         self._outcomes = outcomes
         self.claims: dict[bytes, Claim] = {}
-        """By key fingerprint, all that is in flight. Outboxes add and remove theirs in bulk."""
+        """The claim of each key that is in flight, by the key's fingerprint. Outboxes add and
+        remove their claims directly, in bulk.
+        """
 
     def claim(self, key: IdempotencyKey, content: bytes) -> None:
         """Put a free key in flight. `content` is its request's content fingerprint."""
@@ -73,7 +82,7 @@ class Keys:
         self._outcomes.put(fingerprint, sequence, content, reason)
 
     def lookup(self, key: IdempotencyKey) -> InFlight | IdempotencyRecord | None:
-        """Return None if a key is free, its record if it is decided, and else what is in flight."""
+        """Return a key's state: None if it is free, `InFlight`, or its record if it is decided."""
         fingerprint = self._outcomes.fingerprint(*key)
         claim = self.claims.get(fingerprint)
         if claim is None:
@@ -107,7 +116,14 @@ def _are_in(keys: list[bytes], wanted: Collection[bytes]) -> Mask:
 def decide_duplicate(
     key: IdempotencyKey, state: InFlight | IdempotencyRecord, content: bytes
 ) -> TransferDeduplicated | TransferAwaited | AwaitsOutcome | None:
-    """Decide a request whose key is in use. Return None if its content conflicts."""
+    """Decide a request whose key is in use. `content` is the request's content fingerprint.
+
+    - If the key was used for a different request, return None: that is a conflict.
+    - If the first attempt has an outcome, return an event that points to that outcome.
+    - If the first attempt is in an outbox, the retry waits in the writer, and is decided later.
+    - If it is in flight in any other way, return `TransferAwaited`. Readers then push the outcome
+      to the retry too, once there is one.
+    """
     if content != state.content:
         return None
     if isinstance(state, IdempotencyRecord):
