@@ -1,15 +1,21 @@
-"""Verifies the hash chain of a journal. Every program that reads a journal uses this module.
+"""Verifies the hash chain of a journal, message by message.
 
-`contracts.chain` determines whether one message continues the chain. This module decides whether a
-message that doesn't is harmless (fenced, a duplicate, or not a frame) or evidence of damage:
+`contracts.chain` determines whether one message continues the chain. A message that doesn't is
+usually harmless, and is skipped: it comes from a leader that has been replaced, is a duplicate, or
+is not a frame at all. This module recognises two signs that the journal is damaged instead:
 
-- An orphan is a frame that continues a history which the journal lacks. The chain is broken unless
-  a later frame continues it from the tip (ADR 29).
-- The chain must pass through the high-water mark, if one is known.
+- An *orphan* is a frame whose predecessor the journal lacks. The chain is broken, unless a later
+  frame continues it from the tip (ADR 29).
+- The *high-water mark* is the latest tip that this process has recorded outside NATS. If there is a
+  mark, the chain must pass through it.
 
-A frame's content is confirmed only by the hash in its successor. During catch-up each frame is
-therefore held back until its successor arrives, so a modified frame is never applied, printed or
-backed up. At the end of the journal nothing is held back, so live results are not delayed.
+Suppose that someone changes the amount in an old frame. That frame still has the right hash of its
+predecessor, so only the next frame reveals the change. While the verifier catches up, it therefore
+holds each frame back until the successor arrives. The modified frame is then never applied, printed
+or backed up.
+
+From the journal's end on, nothing is held back. Otherwise the result of Ann's transfer would have
+to wait for someone else's.
 """
 
 from collections.abc import Callable
@@ -23,8 +29,8 @@ from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import FatalBrokerError, StoredMessage
 
 ORPHANS_MAX: Final = 16
-"""Consecutive orphans that may be harmless. Early writers had up to 8 frames in flight. If another
-message took the place of the first frame, the later frames were stored without their predecessor.
+"""How many orphans in a row may be harmless. Early releases had up to 8 frames in flight. If
+another message took the place of the first, the others were stored without their predecessor.
 """
 
 
@@ -90,10 +96,12 @@ class ChainVerifier:
         """A description of each orphan since the tip."""
 
     def verify(self, message: StoredMessage) -> list[Link]:
-        """Take the next message, and return the frames that it releases: at most two, in order.
+        """Take the next message, and return the frames that are now ready to be applied.
+
+        There are at most two: the frame that was held back, and at the journal's end, this one.
 
         Raise BrokenChainError if the journal was modified or has lost a frame, and
-        UnsupportedFormatError if a frame is of a newer format.
+        UnsupportedFormatError if a frame's format is too new or too old for this release.
         """
         if self._needs_genesis:
             self._choose_genesis(message)
