@@ -43,7 +43,7 @@ def attributes_read_by(kind: type) -> set[str]:
         (
             connection,
             web.RequestHandler,
-            {"_request_count", "_data_received_cb", "_messages", "_parser"},
+            {"_request_count", "_data_received_cb", "_messages"},
         ),
         (connection, web.BaseRequest, {"_message"}),
         (connection, web.WebSocketResponse, {"_reader"}),

@@ -57,7 +57,7 @@ class PacedHandler(web.RequestHandler):
         """Parse the first slice of a read. aiohttp itself passes b"" to resume its parser."""
         if not data:
             self._parse(data)
-        elif self.unparsed:  # a TLS transport may deliver more after it was paused
+        elif self.unparsed:  # keeps the order, should a transport deliver more after a pause
             self.unparsed += data
         elif self._is_in_paced_body():  # or small reads on many connections would need no turns
             self.unparsed = data

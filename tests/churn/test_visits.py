@@ -15,7 +15,7 @@ from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
-OF_A_VISIT: Final = ("Connection", "BaseRequest", "SSLProtocol", "Quota", "WebSocketListener")
+OF_A_VISIT: Final = ("Connection", "BaseRequest", "TlsTransport", "Quota", "WebSocketListener")
 """Types whose instances must not outlast their clients."""
 
 ROUNDS_MAX: Final = 3

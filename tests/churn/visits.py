@@ -237,6 +237,13 @@ async def corrupt_tls_record(visitors: Visitors) -> None:
         os.write(client.writer.get_extra_info("socket").fileno(), b"This is not TLS.")
 
 
+async def tiny_record_flood(visitors: Visitors) -> None:
+    async with visitors.connected(stays=False, resets=True) as client:
+        await client.send(visitors.request("GET /healthz"), expect=200)
+        for _ in range(_FLOOD_FRAMES):
+            client.writer.write(b"\n")
+
+
 async def polite_subscriber(visitors: Visitors) -> None:
     async with visitors.subscribed() as client:
         client.writer.write(_frame(_CLOSE))
@@ -281,6 +288,7 @@ VISITS: Final[tuple[Visit, ...]] = (
     failed_handshake,
     abandoned_handshake,
     corrupt_tls_record,
+    tiny_record_flood,
     polite_subscriber,
     vanishing_subscriber,
     malformed_frame,

@@ -1,11 +1,18 @@
-"""Clients without a key that try to use up a proxy's memory over TLS."""
+"""Clients without a key that try to use up a proxy's memory or time over TLS."""
 
+import asyncio
 import socket
 import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
+
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA384
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from infra.runtime.process import raise_open_file_limit
 
@@ -16,6 +23,14 @@ _SMALL_REQUEST: Final = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 _THREADS: Final = 4
 _DEADLINE_S: Final = 120.0
 """Only there to end a hung test."""
+
+ALERT: Final = 21
+HANDSHAKE: Final = 22
+DATA: Final = 23
+"""The content types of records (RFC 8446, section 5.1)."""
+
+KEY_UPDATE: Final = b"\x18\x00\x00\x01\x01"
+"""A handshake message, which also asks the peer to update its own key."""
 
 
 class Strangers:
@@ -84,3 +99,81 @@ def idle_strangers(host: str, port: int, tls: ssl.SSLContext, count: int) -> Ite
         yield strangers
     finally:
         strangers.leave()
+
+
+class RecordForger:
+    """A TLS 1.3 client that encrypts its own records, because `ssl` sends only well-behaved ones.
+
+    Call `shake_hands`, and then write the results of the other methods to the socket, in order.
+    """
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        """The context's key log is replaced, so don't share the context with other clients."""
+        self._context = tls
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = tls.wrap_bio(self._incoming, self._outgoing, server_hostname="localhost")
+
+    async def shake_hands(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Perform the handshake on a plain connection."""
+        with TemporaryDirectory() as folder:
+            key_log = Path(folder, "keys")
+            self._context.keylog_filename = str(key_log)
+            while not self._continue_handshake():
+                writer.write(self._outgoing.read())
+                await self._receive(reader)
+            writer.write(self._outgoing.read())
+            lines = [line.split() for line in key_log.read_text().splitlines()]  # noqa: ASYNC240
+        assert self._tls.cipher() == ("TLS_AES_256_GCM_SHA384", "TLSv1.3", 256)
+        (secret,) = (line[2] for line in lines if line[0] == "CLIENT_TRAFFIC_SECRET_0")
+        self._use_secret(bytes.fromhex(secret))
+
+    def record(self, content_type: int, content: bytes) -> bytes:
+        """Return an encrypted record (RFC 8446, section 5.2)."""
+        tag_bytes = 16
+        inner = content + bytes([content_type])
+        header = b"\x17\x03\x03" + (len(inner) + tag_bytes).to_bytes(2)
+        nonce = (self._iv ^ self._sequence).to_bytes(12)
+        self._sequence += 1
+        return header + self._cipher.encrypt(nonce, inner, header)
+
+    def key_updates(self, count: int) -> bytes:
+        """Return that many key updates, of 27 bytes each."""
+        records = []
+        for _ in range(count):
+            records.append(self.record(HANDSHAKE, KEY_UPDATE))
+            self._use_secret(_expand(self._secret, b"traffic upd", 48))
+        return b"".join(records)
+
+    async def read(self, reader: asyncio.StreamReader) -> bytes:
+        """Return the data of the server's next record, or b"" after its close_notify."""
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                return self._tls.read(16_384)
+            await self._receive(reader)
+
+    def _continue_handshake(self) -> bool:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        return True
+
+    async def _receive(self, reader: asyncio.StreamReader) -> None:
+        received = await reader.read(65_536)
+        if not received:
+            raise ConnectionResetError("the server has closed the connection")
+        self._incoming.write(received)
+
+    def _use_secret(self, secret: bytes) -> None:
+        self._secret = secret
+        self._cipher = AESGCM(_expand(secret, b"key", 32))
+        self._iv = int.from_bytes(_expand(secret, b"iv", 12))
+        self._sequence = 0
+
+
+def _expand(secret: bytes, label: bytes, length: int) -> bytes:
+    """HKDF-Expand-Label with an empty context (RFC 8446, section 7.1)."""
+    label = b"tls13 " + label
+    info = length.to_bytes(2) + bytes([len(label)]) + label + b"\x00"
+    return HKDFExpand(SHA384(), length, info).derive(secret)
