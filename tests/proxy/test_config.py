@@ -116,3 +116,11 @@ def test_other_machines_reach_only_a_wallet_with_authentication() -> None:
         assert read_proxy_settings({"EWALLET_HTTP_HOST": host}).host == host
     with pytest.raises(FatalError, match="not known"):
         read_proxy_settings({"EWALLET_HTTP_HOST": "no such host"})
+
+
+def test_only_a_proxy_with_tls_admits_fewer_connections() -> None:
+    tls = {"EWALLET_TLS_CERT": "cert.pem", "EWALLET_TLS_KEY": "key.pem"}
+    limit = {"EWALLET_TLS_CONNECTIONS": "1000"}
+    assert read_proxy_settings(tls).connections_max == 4_096
+    assert read_proxy_settings(tls | limit).connections_max == 1_000
+    assert read_proxy_settings(limit).connections_max == 12_000
