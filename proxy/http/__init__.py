@@ -3,6 +3,7 @@
 A request passes through these modules:
 
     port               listens, with or without TLS
+    tls                TLS for one connection, in bounded memory
     server             the HTTP server, its limits and its graceful shutdown
     connection         one client's connection
     routing            finds the endpoint, authorises the request, and validates its parameters
