@@ -14,7 +14,7 @@ FOR_ONE_CALLER: Final = {
     "proxy/gateway/feed.py": {"_tip"},
     "proxy/gateway/refunds.py": {"refunded"},
     "proxy/http/coalesced.py": {"run"},
-    "proxy/http/connection.py": {"connection_lost"},
+    "proxy/http/connection.py": {"_limit_closing", "connection_lost"},
     "proxy/http/pacing.py": {"_schedule_rest"},
     "proxy/http/port.py": {"begin", "_begin", "_handshake", "_watch"},
     "proxy/http/request_log.py": {"_open_window"},

@@ -103,7 +103,7 @@ class HttpServer(web.Server):
         is_full = self._app.callers.open_connections > self._app.connections_max
         if is_full and not self._app.callers.evict_oldest():
             self._reject(transport)
-        self._app.callers.unidentified[handler] = None
+        self._app.callers.unidentified[handler] = transport
 
     def _reject(self, transport: asyncio.Transport) -> None:
         log = self._app.request_log

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 import time
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -153,6 +155,59 @@ async def test_a_revoked_key_keeps_no_connection(
         connection[1].close()
 
 
+async def leave_responses_unread(wallet: HttpWallet, key: str, last: bytes) -> Connection:
+    """Request more than the sockets' buffers hold, but too little to cause backpressure."""
+    wallet.open_port.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
+    client = socket.socket()
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+    client.connect((wallet.host, wallet.port))
+    reader, writer = await asyncio.open_connection(sock=client)
+    await ask((reader, writer), key)
+    assert isinstance(writer.transport, asyncio.Transport)
+    writer.transport.pause_reading()
+    writer.write(WITHOUT_CREDENTIALS["a health check"] * 150 + last)
+    return reader, writer
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(20):
+        while not condition():  # noqa: ASYNC110  # the server has no event for this
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "last", [b"", head("GET /healthz", {"Connection": "close"})], ids=["idle", "last request"]
+)
+async def test_unread_responses_do_not_keep_a_closing_connection_open(
+    keys: tuple[Authenticator, str, str], last: bytes
+) -> None:
+    authenticator, ann, _ = keys
+    async with guarded_wallet(authenticator, idle_timeout_s=0.5, send_timeout_s=0.1) as wallet:
+        _, writer = await leave_responses_unread(wallet, ann, last)
+        await until(lambda: not wallet.app.callers.open_connections)
+        assert wallet.app.callers.quota_of("ann").connections.used == 0
+        writer.close()
+
+
+@pytest.mark.slow
+async def test_a_strangers_closing_connection_can_be_evicted(
+    keys: tuple[Authenticator, str, str],
+) -> None:
+    authenticator, ann, _ = keys
+    limits = {"connections_max": 1, "idle_timeout_s": 0.5, "send_timeout_s": 3_600}
+    async with guarded_wallet(authenticator, **limits) as wallet:
+        callers = wallet.app.callers
+        _, writer = await leave_responses_unread(wallet, "", b"")
+        (stranger,) = callers.unidentified
+        await until(lambda: stranger.transport is None)  # the idle timeout has begun to close it
+        late = await connect(wallet)
+        assert b"account_not_found" in await ask(late, ann)
+        assert callers.open_connections == 1
+        writer.close()
+        late[1].close()
+
+
 async def test_without_authentication_a_health_check_keeps_its_connection(
     wallet: HttpWallet,
 ) -> None:
@@ -288,8 +343,8 @@ async def test_websockets_and_http_share_one_quota_of_requests_in_flight(
             )
             for _ in range(4)
         ]
-        for number, socket in enumerate(sockets * 5):
-            await socket.send_json({"op": "transfer", **payment(f"t{number}")})
+        for number, websocket in enumerate(sockets * 5):
+            await websocket.send_json({"op": "transfer", **payment(f"t{number}")})
         await until_submitted(wallet, 3)
         rejected = await asyncio.gather(
             wallet.transfer("single", "1.00", headers=bearer(ann)),
@@ -299,7 +354,7 @@ async def test_websockets_and_http_share_one_quota_of_requests_in_flight(
         assert wallet.gateway.submitted == 3
         assert (await wallet.get("/wallet/accounts/none", headers=bearer(bob)))["status"] == 404
         wallet.gateway.resume()
-        outcomes = [await socket.receive_json() for socket in sockets * 5]
+        outcomes = [await websocket.receive_json() for websocket in sockets * 5]
         assert len({each["transaction_id"] for each in outcomes}) == 20
         assert "too_many_requests" not in {each["code"] for each in outcomes}
 
@@ -382,8 +437,10 @@ async def test_a_caller_subscribes_no_faster_on_many_websockets_than_on_one(
             await wallet.client.ws_connect(SUBSCRIBE, headers=bearer(key))
             for key in [ann] * 10 + [bob]
         ]
-        for socket in flood:
-            await socket.send_json({"op": "subscribe", "accounts": [f"a{n}" for n in range(200)]})
+        for websocket in flood:
+            await websocket.send_json(
+                {"op": "subscribe", "accounts": [f"a{n}" for n in range(200)]}
+            )
         for _ in range(20):
             await other.send_json({"op": "ping"})
             assert await other.receive_json() == {"type": "pong"}
