@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from bench.loads.floods import head
+from bench.loads.floods import handshake, head
 from contracts.messages.commands import OpenAccount
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
@@ -155,6 +155,9 @@ async def test_a_revoked_key_keeps_no_connection(
         connection[1].close()
 
 
+UNREAD_COUNT = 150
+
+
 async def leave_responses_unread(wallet: HttpWallet, key: str, last: bytes) -> Connection:
     """Request more than the sockets' buffers hold, but too little to cause backpressure."""
     wallet.open_port.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
@@ -165,7 +168,7 @@ async def leave_responses_unread(wallet: HttpWallet, key: str, last: bytes) -> C
     await ask((reader, writer), key)
     assert isinstance(writer.transport, asyncio.Transport)
     writer.transport.pause_reading()
-    writer.write(WITHOUT_CREDENTIALS["a health check"] * 150 + last)
+    writer.write(WITHOUT_CREDENTIALS["a health check"] * UNREAD_COUNT + last)
     return reader, writer
 
 
@@ -187,6 +190,22 @@ async def test_unread_responses_do_not_keep_a_closing_connection_open(
         _, writer = await leave_responses_unread(wallet, ann, last)
         await until(lambda: not wallet.app.callers.open_connections)
         assert wallet.app.callers.quota_of("ann").connections.used == 0
+        writer.close()
+
+
+async def test_an_unread_websocket_handshake_does_not_keep_its_connection_open(
+    keys: tuple[Authenticator, str, str],
+) -> None:
+    """A lower high-water mark stands for a buffer that the handshake's response just fills."""
+    authenticator, ann, _ = keys
+    async with guarded_wallet(authenticator, send_timeout_s=0.1) as wallet:
+        callers = wallet.app.callers
+        _, writer = await leave_responses_unread(wallet, "", b"")
+        (transport,) = callers.unidentified.values()
+        await until(lambda: wallet.app.exporter.responses["/healthz", 200] == UNREAD_COUNT)
+        transport.set_write_buffer_limits(high=1)
+        writer.write(handshake(bearer(ann)))
+        await until(lambda: not callers.open_connections)
         writer.close()
 
 
