@@ -227,6 +227,22 @@ async def test_a_strangers_closing_connection_can_be_evicted(
         late[1].close()
 
 
+async def test_a_pool_that_has_exceeded_its_limit_keeps_only_connections_that_work(
+    keys: tuple[Authenticator, str, str],
+) -> None:
+    """A pool uses its connections in turn, so a rejected one would fail again and again."""
+    authenticator, ann, _ = keys
+    callers = Callers(CallerLimits(connections=2))
+    async with guarded_wallet(authenticator, callers=callers) as wallet:
+
+        async def status() -> object:
+            return (await wallet.get("/wallet/accounts/none", headers=bearer(ann)))["status"]
+
+        burst = await asyncio.gather(*(status() for _ in range(8)))
+        assert 429 in burst
+        assert [await status() for _ in range(8)] == [404] * 8
+
+
 async def test_without_authentication_a_health_check_keeps_its_connection(
     wallet: HttpWallet,
 ) -> None:
@@ -255,8 +271,9 @@ async def test_a_customer_gets_128_connections_and_a_backend_more(
         assert b"account_not_found" in await ask(allowed[0], renewed)
         response = await ask(extra, renewed)
         assert (b"account_not_found" if is_backend else b"You have 128 connections") in response
-        assert b"account_not_found" in await ask(extra, issuer.token(sub="ann", scope="read"))
-        for _, writer in (*allowed, extra):
+        other = await connect(wallet)
+        assert b"account_not_found" in await ask(other, issuer.token(sub="ann", scope="read"))
+        for _, writer in (*allowed, extra, other):
             writer.close()
 
 
@@ -313,12 +330,14 @@ async def test_one_caller_gets_only_its_share_of_the_connections(
     async with guarded_wallet(
         authenticator, callers=Callers(CallerLimits(connections=2))
     ) as wallet:
-        connections: list[Any] = [await connect(wallet) for _ in range(3)]
+        connections: list[Any] = [await connect(wallet) for _ in range(4)]
         for connection in connections[:2]:
             for _ in range(3):
                 assert b"account_not_found" in await ask(connection, ann)
-        assert b"too_many_requests" in await ask(connections[2], ann)
+        assert b"too_many_requests" in await ask(connections[3], ann)
+        assert await connections[3][0].read() == b""
         assert b"account_not_found" in await ask(connections[2], bob)
+        assert b"too_many_requests" in await ask(connections[2], ann), "it stays open for Bob"
         assert b"account_not_found" in await ask(connections[0], bob), "it changes hands"
         assert b"account_not_found" in await ask(connections[2], ann)
         for _, writer in connections:
