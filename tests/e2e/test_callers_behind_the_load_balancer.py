@@ -200,6 +200,10 @@ async def test_a_stranger_keeps_none_of_the_load_balancers_reserved_connections(
         "dot segments": request("GET /wallet/../healthz", FORGED),
         "wrong method": request("DELETE /wallet/transfer", FORGED),
         "preflight": request("OPTIONS /wallet/transfer", FORGED | preflight),
+        "preflight of a health check without its body": request(
+            "OPTIONS /healthz", preflight | unfinished
+        ),
+        "session with an unknown parameter": request("GET /session?unknown=1", FORGED),
         "page": request("GET /docs", FORGED),
         "sign-in with a token": request("POST /session", FORGED, {"key": token}),
         "sign-out": request("DELETE /session", FORGED),
