@@ -4,19 +4,27 @@ import asyncio
 import contextlib
 import os
 import secrets
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from contracts.limits import COMMAND_QUEUE_BYTES_MAX
 from ewallet.host.child import Program
 from ewallet.host.data_folder import DataFolder, write_private
 from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import record_version
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
+from infra.runtime.memory import container_memory_bytes
 from infra.runtime.only_reader import server_name_suffix
 
 PROBE_PAUSE_S: Final = 0.02
+
+_CONTAINER_SHARE: Final = 0.25
+"""The part of a container's memory that is nats-server's. The services need the rest."""
+_QUEUE_HEADROOM_FACTOR: Final = 2
+"""Go's garbage collector runs almost continuously once the live data approaches GOMEMLIMIT."""
 
 
 def new_nats_settings(folder: DataFolder) -> NatsSettings:
@@ -55,13 +63,30 @@ def nats_program(
     program = Program(
         name="nats-server",
         arguments=(str(binary), "--config", str(folder.nats_configuration)),
-        environment=dict(os.environ),
+        environment=with_memory_limit(os.environ, container_memory_bytes(), partitions),
         log=folder.log("nats-server"),
         await_ready=await_ready,
         essential=True,
         pass_fds=(lock,),
     )
     return program, settings
+
+
+def with_memory_limit(
+    environment: Mapping[str, str], container_bytes: int | None, partitions: int
+) -> dict[str, str]:
+    """Return nats-server's environment, with its share of a container's memory in GOMEMLIMIT.
+
+    Go doesn't know a container's limit, and lets its heap grow to twice the live data. GOMEMLIMIT
+    makes it collect garbage sooner. That costs CPU time, so a wallet without a limit gets none.
+    An operator's own value is kept.
+    """
+    if container_bytes is None or environment.get("GOMEMLIMIT"):
+        return dict(environment)
+    queue_count = partitions + 1  # the coordinator has a queue too
+    needed_bytes = _QUEUE_HEADROOM_FACTOR * queue_count * COMMAND_QUEUE_BYTES_MAX
+    share_bytes = int(_CONTAINER_SHARE * container_bytes)
+    return {**environment, "GOMEMLIMIT": f"{max(share_bytes, needed_bytes) // 2**20}MiB"}
 
 
 async def await_server(port: int, server_name: str) -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from infra.runtime.memory import memory_percent
+from infra.runtime.memory import container_memory_bytes, memory_percent
 from tests.support.platforms import needs_linux
 
 MEMINFO = "MemTotal:  1000 kB\nMemFree:  10 kB\nMemAvailable:  300 kB\nHugePages_Total:  0\n"
@@ -23,6 +23,7 @@ def test_without_a_container_limit_the_machines_memory_is_measured(
     tmp_path: Path, limit: str
 ) -> None:
     assert memory_percent(machine(tmp_path, **{"sys/fs/cgroup/memory.max": limit})) == 70
+    assert container_memory_bytes(tmp_path) is None
 
 
 @pytest.mark.parametrize(
@@ -36,10 +37,12 @@ def test_in_a_container_the_memory_of_all_processes_is_measured(
     stat = str(Path(path).with_name("memory.stat"))
     files = {path: "409600\n", stat: f"file 300000\n{used} 204800\nslab 5000\n"}
     assert memory_percent(machine(tmp_path, **files)) == 50
+    assert container_memory_bytes(tmp_path) == 409_600
 
 
 def test_usage_is_zero_if_the_system_does_not_report_it(tmp_path: Path) -> None:
     assert memory_percent(tmp_path) == 0
+    assert container_memory_bytes(tmp_path) is None
 
 
 @needs_linux("/proc")
