@@ -12,16 +12,16 @@ from contracts.limits import ELECTION_MS_MAX, WAIT_MS_DEFAULT
 from proxy.access.quota import HandoffSemaphore
 from proxy.problems import OVERLOADED, Problem
 
-_WAIT_S_MAX: Final = 20
+WAIT_S_MAX: Final = 20
 """How long a batch waits for a slot. This outlasts a failover, which may hold up all slots."""
 
-assert max(ELECTION_MS_MAX, WAIT_MS_DEFAULT) < _WAIT_S_MAX * 1_000
+assert max(ELECTION_MS_MAX, WAIT_MS_DEFAULT) < WAIT_S_MAX * 1_000
 
 _RESERVED_SHARE: Final = 1 / 4
 """The share of the slots that customers can't take. At least one slot is reserved."""
 
-_NO_SLOT: Final = (
-    f"The batch waited for {_WAIT_S_MAX} s while this server was busy with other batches, and"
+BUSY: Final = (
+    f"The batch waited for {WAIT_S_MAX} s while this server was busy with other batches, and"
     " nothing was done. Retry in a few seconds."
 )
 
@@ -41,13 +41,13 @@ class BatchSlots:
             await self._all.acquire()
             return
         try:
-            async with asyncio.timeout(_WAIT_S_MAX):
+            async with asyncio.timeout(WAIT_S_MAX):
                 if is_customer:
                     await self._acquire_for_customer()
                 else:
                     await self._all.acquire()
         except TimeoutError:
-            raise Problem(OVERLOADED, _NO_SLOT) from None
+            raise Problem(OVERLOADED, BUSY) from None
 
     async def _acquire_for_customer(self) -> None:
         await self._for_customers.acquire()

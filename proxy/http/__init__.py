@@ -24,6 +24,7 @@ These keep one client from exhausting the process:
 
     pacing             bounds the parsing that a connection gets at a time
     backlog            bounds the bytes that all connections keep in memory
+    batch_memory       bounds the memory of batches
 
 The rest are:
 

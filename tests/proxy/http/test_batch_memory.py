@@ -1,0 +1,162 @@
+"""Only two of the largest batches are parsed at a time, but ordinary ones use all slots.
+
+The tests run in virtual time, with Arrow batches of a tenth of the default size. No writer runs, so
+each parsed batch keeps its memory until its wait ends.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+import pytest
+
+from bench.loads.floods import head
+from contracts.coordination import Coordination
+from proxy.access.authentication import Authenticator
+from proxy.access.identity import Scope
+from proxy.access.tokens import Tokens
+from proxy.http.app import App
+from proxy.http.backlog import RECEIVE_BYTES_MAX
+from proxy.http.server import HttpServer
+from proxy.http.whole_response import ARROW, JSON
+from proxy.live.watches import Watches
+from proxy.requests.arrow_limits import ArrowLimits
+from tests.proxy.access.issuer import Issuer, key_for
+from tests.proxy.http.arrow_requests import payment
+from tests.proxy.http.client_socket import ClientSocket
+from tests.proxy.requests.arrow_streams import stream
+from tests.proxy.world import Services, opening, submit
+from tests.support.largest_batches import arrow_with_metadata
+
+pytestmark = pytest.mark.virtual_time
+
+LIMITS: Final = ArrowLimits(10_000)
+
+
+class AbortableSocket(ClientSocket):
+    is_aborted = False
+
+    def abort(self) -> None:
+        self.is_aborted = True
+
+
+class Proxy:
+    """An HTTP server, and the credentials of two backends and two customers."""
+
+    def __init__(self, server: HttpServer, issuer: Issuer, credentials: dict[str, str]) -> None:
+        self.issuer = issuer
+        self._server = server
+        self._credentials = credentials
+
+    def begin(self, credential: str, length: int) -> tuple[AbortableSocket, asyncio.Protocol]:
+        """Send only the head of a JSON batch."""
+        socket = AbortableSocket()
+        connection = self._server()
+        connection.connection_made(socket)
+        headers = {
+            "Authorization": f"Bearer {credential}",
+            "Content-Type": JSON,
+            "Content-Length": str(length),
+        }
+        connection.data_received(head("POST /wallet/transfers", headers))
+        return socket, connection
+
+    async def send(
+        self, caller: str, body: bytes, content_type: str = ARROW, path: str = "/wallet/transfers"
+    ) -> int:
+        """Send a batch that waits for longer than others wait for it, and return the status."""
+        socket = ClientSocket()
+        connection = self._server()
+        connection.connection_made(socket)
+        headers = {
+            "Authorization": f"Bearer {self._credentials[caller]}",
+            "Content-Type": content_type,
+            "Content-Length": str(len(body)),
+            "Prefer": "wait=25",
+        }
+        try:
+            connection.data_received(head(f"POST {path}", headers) + body)
+            response = await socket.response
+        finally:
+            connection.connection_lost(None)
+        return int(response.split()[1])
+
+    async def send_all(self, body: bytes, *callers: str) -> list[int]:
+        return await asyncio.gather(*(self.send(caller, body) for caller in callers))
+
+
+@pytest.fixture
+async def proxy(tmp_path: Path) -> AsyncIterator[Proxy]:
+    issuer = Issuer(tmp_path)
+    authenticator = Authenticator(tokens=Tokens(issuer.settings()))
+    keys = {name: key_for(name, *Scope) for name in ("shop", "treasury")}
+    authenticator.use_keys([stored for _, stored in keys.values()])
+    credentials = {name: key for name, (key, _) in keys.items()}
+    credentials |= {name: issuer.token(sub=name, scope="transfer") for name in ("eve", "mallory")}
+    world = Services(tmp_path)
+    async with world.gateway() as gateway, world.reader():
+        async with world.writer():
+            await submit(gateway, opening("issuer"))
+        watches = Watches(
+            world.proxy_connection, gateway.proxy_id, world.slots, gateway.query_partition
+        )
+        app = App(
+            gateway,
+            watches,
+            Coordination.CHOREOGRAPHY,
+            authenticator=authenticator,
+            arrow_limits=LIMITS,
+        )
+        yield Proxy(HttpServer(app), issuer, credentials)
+
+
+@pytest.fixture(scope="module")
+def largest() -> bytes:
+    return arrow_with_metadata("a", LIMITS)
+
+
+async def test_a_third_of_the_largest_batches_is_rejected_and_no_memory_stays_reserved(
+    proxy: Proxy, largest: bytes
+) -> None:
+    for _ in range(2):
+        assert await proxy.send_all(largest, "shop", "shop", "treasury") == [200, 200, 503]
+        assert await proxy.send("shop", b"not Arrow") == 400
+
+
+@pytest.mark.parametrize("path", ["/wallet/transfers", "/wallet/accounts"])
+async def test_json_batches_share_the_budget(proxy: Proxy, largest: bytes, path: str) -> None:
+    holding = asyncio.create_task(proxy.send_all(largest, "shop", "shop"))
+    await asyncio.sleep(1)
+    assert await proxy.send("treasury", b"[{}]", JSON, path) == 503
+    await holding
+    assert await proxy.send("treasury", b"[{}]", JSON, path) == 200
+
+
+async def test_ordinary_batches_of_the_greatest_length_never_wait(proxy: Proxy) -> None:
+    rows = [payment(f"order-{number}") for number in range(LIMITS.transfers_max)]
+    body = stream(pa.Table.from_pylist(rows))
+    assert await proxy.send_all(body, "shop", "shop", "treasury", "treasury") == [200] * 4
+
+
+async def test_customers_leave_room_for_a_backends_largest_batch(
+    proxy: Proxy, largest: bytes
+) -> None:
+    assert await proxy.send_all(largest, "eve", "mallory", "shop") == [200, 503, 200]
+
+
+@pytest.mark.parametrize(
+    ("length", "waiting_max"), [(10**6, RECEIVE_BYTES_MAX // 2**18), (999, 188)]
+)
+async def test_batches_that_wait_for_a_slot_count_in_the_receive_backlog(
+    proxy: Proxy, length: int, waiting_max: int
+) -> None:
+    """Of 200 customers' batches, 12 get a slot. Large ones don't all fit while they wait."""
+    tokens = [proxy.issuer.token(sub=f"eve-{number}", scope="transfer") for number in range(25)]
+    begun = [proxy.begin(token, length) for token in tokens * 8]
+    await asyncio.sleep(1)
+    assert sum(not socket.is_aborted for socket, _ in begun) == 12 + waiting_max
+    assert await proxy.send("shop", b"[{}]", JSON) == 200
+    for _, connection in begun:
+        connection.connection_lost(None)
