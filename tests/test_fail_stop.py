@@ -94,6 +94,7 @@ def unguarded() -> dict[str, set[str]]:
         for function, call in calls_in(module):
             owner, _, method = ast.unparse(call.func).rpartition(".")
             is_unguarded = method in _NEW_TASK and owner.endswith(("asyncio", "loop", "loop()"))
+            is_unguarded |= method == "RequestTaskGroup"
             if method in _CALLBACK_POSITIONS:
                 callback = name_of(call.args[_CALLBACK_POSITIONS[method]], module)
                 is_unguarded = callback not in _CANNOT_FAIL and (file, callback) not in guarded

@@ -5,8 +5,11 @@ each parsed batch keeps its memory until its wait ends.
 """
 
 import asyncio
+import gc
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import FrameType
 from typing import Final
 
 import pyarrow as pa
@@ -23,6 +26,7 @@ from proxy.http.server import HttpServer
 from proxy.http.whole_response import ARROW, JSON
 from proxy.live.watches import Watches
 from proxy.requests.arrow_limits import ArrowLimits
+from proxy.requests.columns import Transfers
 from tests.proxy.access.issuer import Issuer, key_for
 from tests.proxy.http.arrow_requests import payment
 from tests.proxy.http.client_socket import ClientSocket
@@ -160,3 +164,22 @@ async def test_batches_that_wait_for_a_slot_count_in_the_receive_backlog(
     assert await proxy.send("shop", b"[{}]", JSON) == 200
     for _, connection in begun:
         connection.connection_lost(None)
+
+
+async def test_batches_that_time_out_are_freed_without_the_garbage_collector(
+    proxy: Proxy, largest: bytes
+) -> None:
+    accounts = json.dumps([{"account_id": "ann", "currency": "USD"}]).encode()
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        assert await proxy.send("shop", largest) == 200
+        assert await proxy.send("shop", stream(pa.Table.from_pylist([payment("t1")]))) == 200
+        assert await proxy.send("shop", accounts, JSON, "/wallet/accounts") == 200
+        await asyncio.sleep(1)
+        gc.collect()
+        leaked = {type(each) for each in gc.garbage}
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    assert not leaked & {Transfers, FrameType}
