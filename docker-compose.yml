@@ -102,7 +102,7 @@ x-reader: &reader
 x-proxy: &proxy
   <<: *service
   command: [proxy]
-  mem_limit: 512m
+  mem_limit: 1536m
   networks: [core, edge]
   volumes: ["secrets-proxy:/run/secrets:ro"]
   environment:

@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Final
 
 from ewallet.host.ports import free_loopback_ports
+from ewallet_client import WalletClient
 from tests.e2e.cluster import BUILD_S_MAX, PYTHON_IMAGE, REPOSITORY, TAG
 from tests.support.certificates import make_certificate
 from tests.support.polling import until
 from tests.support.restarts import unplanned_restarts
+from tests.system.commands import COMMAND_S_MAX
 
 IMAGE: Final = f"ewallet-embedded:{TAG}"
 
@@ -126,3 +128,8 @@ class Machine:
             self.check_restarts()
         finally:
             shell(f"docker rm --force --volumes {self.name}; docker volume rm --force {self.name}")
+
+
+def client_of(machine: Machine, key: str) -> WalletClient:
+    ca_file = str(machine.certificate)
+    return WalletClient(machine.url, key=key, ca_file=ca_file, timeout_s=COMMAND_S_MAX)

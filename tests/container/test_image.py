@@ -2,52 +2,25 @@
 
 import asyncio
 import re
-from collections.abc import Iterator
 from itertools import count
-from pathlib import Path
 from typing import Final
 
 import pytest
 
 from contracts.timestamps import format_timestamp
-from ewallet_client import AsyncWalletClient, WalletClient
+from ewallet_client import AsyncWalletClient
 from infra.runtime.wall_clock import unix_ms
-from tests.container.machine import IMAGE, Machine, block, build_image, shell
-from tests.e2e.cluster import REPOSITORY, gateway, missing_for_docker
-from tests.s3.seaweed import SECRET, new_prefix, running_seaweed
+from tests.container.machine import IMAGE, Machine, block, client_of, shell
+from tests.e2e.cluster import REPOSITORY
+from tests.s3.seaweed import SECRET, new_prefix
 from tests.support.polling import until
 from tests.system.commands import COMMAND_S_MAX
 
-pytestmark = [pytest.mark.external, pytest.mark.server]
+pytestmark = [pytest.mark.external, pytest.mark.server, pytest.mark.usefixtures("image")]
 
 EX_CONFIG: Final = 78
 PAYERS: Final = 8
 PAYMENTS_BEFORE_KILL: Final = 200
-
-
-@pytest.fixture(scope="module", autouse=True)
-def image() -> None:
-    if missing := missing_for_docker():
-        pytest.fail(missing)
-    build_image()
-
-
-@pytest.fixture
-def machine(tmp_path: Path) -> Iterator[Machine]:
-    machine = Machine(tmp_path)
-    yield machine
-    machine.destroy()
-
-
-@pytest.fixture
-def bucket_access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    with running_seaweed(tmp_path_factory.mktemp("s3"), gateway()) as server:
-        yield server.variables
-
-
-def client_of(machine: Machine, key: str) -> WalletClient:
-    ca_file = str(machine.certificate)
-    return WalletClient(machine.url, key=key, ca_file=ca_file, timeout_s=COMMAND_S_MAX)
 
 
 async def pay_until_killed(machine: Machine, key: str) -> list[str]:

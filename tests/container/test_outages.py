@@ -5,41 +5,25 @@ import json
 import operator
 import os
 import time
-from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import pytest
 
 from ewallet.host.hangs import IDLE_PROBES_MAX, PROBE_INTERVAL_S
 from ewallet_client import AsyncWalletClient, WalletClient, WalletError
-from tests.container.machine import IMAGE, Machine, block, build_image, shell
-from tests.e2e.cluster import gateway, missing_for_docker
+from tests.container.machine import IMAGE, Machine, block, shell
+from tests.e2e.cluster import gateway
 from tests.s3.seaweed import new_prefix, running_seaweed
 from tests.support.polling import until
 from tests.support.restarts import PLANNED_ON_A_FULL_DISK
 from tests.system.commands import COMMAND_S_MAX
 
-pytestmark = [pytest.mark.external, pytest.mark.server]
+pytestmark = [pytest.mark.external, pytest.mark.server, pytest.mark.usefixtures("image")]
 
 VOLUME_MB: Final = 350
 REPLACED: Final = "is replaced, because"
 METADATA: Final = {"note": "x" * 400}
-
-
-@pytest.fixture(scope="module", autouse=True)
-def image() -> None:
-    if missing := missing_for_docker():
-        pytest.fail(missing)
-    build_image()
-
-
-@pytest.fixture
-def machine(tmp_path: Path) -> Iterator[Machine]:
-    machine = Machine(tmp_path)
-    yield machine
-    machine.destroy()
 
 
 def start_on_small_volume(machine: Machine, free_mb: int) -> str:

@@ -1,7 +1,8 @@
 """The batches that take the most memory in a proxy, of those that its limits admit.
 
 Python stores a string with one emoji in four bytes per character, so such a memo takes four times
-its size in the body. All accounts differ, and none has to exist.
+its size in the body. The payees all differ. They needn't exist: if the `PAYERS` do, the journal
+stores each transfer with its memo, as a rejection.
 """
 
 from typing import Final
@@ -17,6 +18,8 @@ from contracts.limits import (
 )
 from proxy.requests.arrow_limits import ArrowLimits
 from tests.proxy.requests.arrow_streams import stream
+
+PAYERS: Final = ("f".ljust(43, "-"), "f".ljust(7, "-"), "f".ljust(5, "-"))
 
 _EMOJI: Final = "\N{MONEY BAG}"
 _KEYS: Final = "abcdefghijklmnop"[:METADATA_PAIRS_MAX]
@@ -39,7 +42,7 @@ def _arrow_batch(
     count = limits.transfers_max
     columns = {
         "transaction_id": _ids(name, count, id_length),
-        "from_account_id": _ids("f", count, id_length),
+        "from_account_id": ["f".ljust(id_length, "-")] * count,
         "to_account_id": _ids("t", count, id_length),
         "amount_minor": pa.repeat(1, count),
         "currency": _repeated("USD", count),
@@ -73,15 +76,13 @@ def json_with_metadata(name: str) -> bytes:
     transfers = [
         {
             "transaction_id": transaction_id,
-            "from_account_id": payer,
+            "from_account_id": PAYERS[-1],
             "to_account_id": payee,
             "amount": "1",
             "currency": "USD",
             "metadata": {"a": _EMOJI + "x" * 280},
         }
-        for transaction_id, payer, payee in zip(
-            _ids(name, count, 7), _ids("f", count, 5), _ids("t", count, 5), strict=True
-        )
+        for transaction_id, payee in zip(_ids(name, count, 7), _ids("t", count, 5), strict=True)
     ]
     transfers[-1]["amount"] = "0"
     body = orjson.dumps(transfers)

@@ -56,7 +56,7 @@ proxy:
     existingSecret: ""
   resources: # a process uses one core at most
     requests: {cpu: 250m, memory: 256Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 1536Mi} # for the largest batches beside all connections
   extraEnv: [] # such as EWALLET_JWT_ISSUER, EWALLET_HTTP_ORIGINS or EWALLET_RATE
   nodeSelector: {}
   tolerations: []
