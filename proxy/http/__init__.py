@@ -4,6 +4,7 @@ A request passes through these modules:
 
     port               listens, with or without TLS
     tls                TLS for one connection, in bounded memory
+    tls_filters        rejects the TLS handshake messages that would cost too much
     server             the HTTP server, its limits and its graceful shutdown
     connection         one client's connection
     routing            finds the endpoint, authorises the request, and validates its parameters

@@ -15,15 +15,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 from proxy.http.pacing import PacedHandler
+from proxy.http.tls_filters import HandshakeFilter, RenegotiationFilter
 
 CHUNK_BYTES: Final = 8 * 1_024
 """The most that is read or encrypted at once. A `MemoryBIO` keeps the largest size it ever had."""
 
 _RECORD_BYTES_MAX: Final = 16 * 1_024
 """The most data that a record can hold (RFC 8446, section 5.1)."""
-
-_HANDSHAKE_BYTES_MAX: Final = 32 * 1_024
-"""A client needs about 2 KiB. The handshake takes no turns, so its size is limited instead."""
 
 _OVERHEAD_BYTES_PER_TURN: Final = 4 * 1_024
 """About 150 key updates, or the framing of 180 ordinary requests."""
@@ -54,7 +52,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self._socket: asyncio.Transport
         self._handler: PacedHandler | None = None
         """None during the handshake, and after the connection is lost."""
-        self._handshake_bytes = 0
+        self._filter: HandshakeFilter | RenegotiationFilter | None = HandshakeFilter()
+        """None once a handshake has chosen TLS 1.3, which has no renegotiation."""
         self._overhead_bytes = 0
         """The bytes read since the last turn, less the data that they have yielded."""
         self._turn: asyncio.Task[None] | None = None
@@ -74,9 +73,9 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Continue the handshake with a read, or pass its data to the handler."""
-        self._incoming.write(self._read_buffer[:nbytes])
+        self._admit(self._read_buffer[:nbytes])
         if self._handler is None:
-            self._continue_handshake(nbytes)
+            self._continue_handshake()
         if self._handler is not None:
             self._receive(self._handler)
 
@@ -104,10 +103,15 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         if handler is not None:
             handler.connection_lost(exc)
 
-    def _continue_handshake(self, nbytes: int) -> None:
-        self._handshake_bytes += nbytes
-        if self._handshake_bytes > _HANDSHAKE_BYTES_MAX:
+    def _admit(self, received: bytes | memoryview) -> None:
+        """Pass bytes to OpenSSL, or close the connection if the filter rejects them."""
+        if self._filter is None or self._filter.admit(received):
+            self._incoming.write(received)
+        else:
             self.abort()
+
+    def _continue_handshake(self) -> None:
+        if self.is_closing():
             return
         try:
             self._tls.do_handshake()
@@ -120,6 +124,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._handler = self._serve()
             self._handler.connection_made(self)
             self.handshake_ended.set()
+            self._filter = None if self._tls.version() == "TLSv1.3" else RenegotiationFilter()
+            self._admit(self._incoming.read())  # the records that followed the handshake's last
 
     def _receive(self, handler: PacedHandler) -> None:
         if self.is_closing():
@@ -155,7 +161,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         return b"".join(records), False
 
     def _reply(self) -> None:
-        """Send what TLS itself replies, such as the alert that rejects a renegotiation.
+        """Send what TLS itself replies, such as a key update of its own.
 
         The handler's flow control doesn't slow a client that provokes replies and never reads them.
         """

@@ -1,9 +1,10 @@
 """Clients without a key that try to use up a proxy's memory or time over TLS."""
 
 import asyncio
+import os
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -24,10 +25,17 @@ _THREADS: Final = 4
 _DEADLINE_S: Final = 120.0
 """Only there to end a hung test."""
 
+CHANGE_CIPHER_SPEC: Final = 20
 ALERT: Final = 21
 HANDSHAKE: Final = 22
 DATA: Final = 23
 """The content types of records (RFC 8446, section 5.1)."""
+
+STATUS_REQUEST: Final = 5
+PADDING: Final = 21
+CERTIFICATE_AUTHORITIES: Final = 47
+KEY_SHARE: Final = 51
+"""The numbers of a ClientHello's extensions (RFC 8446, section 4.2)."""
 
 KEY_UPDATE: Final = b"\x18\x00\x00\x01\x01"
 """A handshake message, which also asks the peer to update its own key."""
@@ -99,6 +107,39 @@ def idle_strangers(host: str, port: int, tls: ssl.SSLContext, count: int) -> Ite
         yield strangers
     finally:
         strangers.leave()
+
+
+def vector(length_bytes: int, content: bytes) -> bytes:
+    """Return content behind its length (RFC 8446, section 3.4)."""
+    return len(content).to_bytes(length_bytes) + content
+
+
+def plain_records(content_type: int, content: bytes, size: int = 16_384) -> bytes:
+    """Return content in unencrypted records of at most `size` bytes."""
+    parts = [content[start : start + size] for start in range(0, len(content), size)]
+    return b"".join(bytes([content_type, 3, 3]) + vector(2, part) for part in parts)
+
+
+def client_hello(extensions: Mapping[int, bytes], cipher_count: int = 1) -> bytes:
+    """Return a valid ClientHello of TLS 1.3, with additional or replaced extensions by number."""
+    x25519 = b"\x00\x1d"
+    required = {
+        10: vector(2, x25519),  # supported_groups
+        13: vector(2, b"\x04\x03\x08\x04"),  # signature_algorithms
+        43: vector(1, b"\x03\x04"),  # supported_versions
+        KEY_SHARE: vector(2, x25519 + vector(2, os.urandom(32))),
+    }
+    encoded = [
+        kind.to_bytes(2) + vector(2, each) for kind, each in {**required, **extensions}.items()
+    ]
+    fields = [
+        b"\x03\x03" + bytes(32),  # version and random
+        vector(1, bytes(32)),  # session id
+        vector(2, b"\x13\x02" * cipher_count),
+        vector(1, b"\x00"),  # no compression
+        vector(2, b"".join(encoded)),
+    ]
+    return b"\x01" + vector(3, b"".join(fields))
 
 
 class RecordForger:

@@ -24,7 +24,21 @@ from proxy.http.server import HttpServer
 from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.world import DEADLINE_S
 from tests.support.certificates import Pair, make_certificate
-from tests.support.tls_strangers import ALERT, DATA, HANDSHAKE, KEY_UPDATE, RecordForger
+from tests.support.tls_strangers import (
+    ALERT,
+    CERTIFICATE_AUTHORITIES,
+    CHANGE_CIPHER_SPEC,
+    DATA,
+    HANDSHAKE,
+    KEY_SHARE,
+    KEY_UPDATE,
+    PADDING,
+    STATUS_REQUEST,
+    RecordForger,
+    client_hello,
+    plain_records,
+    vector,
+)
 
 pytestmark = pytest.mark.server
 
@@ -210,6 +224,89 @@ async def test_an_endless_handshake_is_cut_off(pair: Pair) -> None:
         hello = b"\x16\x03\x01\x00\x04\x01\x02\x00\x00" + b"\x16\x03\x01\x00\x01x" * 6_000
         with suppress(ConnectionError):
             assert await wallet.exchange(hello) == b""
+
+
+def authorities(count: int) -> dict[int, bytes]:
+    empty_name = b"\x30\x00"
+    return {CERTIFICATE_AUTHORITIES: vector(2, vector(2, empty_name) * count)}
+
+
+def responders(count: int) -> dict[int, bytes]:
+    by_empty_name = b"\xa1\x02\x30\x00"
+    return {STATUS_REQUEST: b"\x01" + vector(2, vector(2, by_empty_name) * count) + vector(2, b"")}
+
+
+ORDINARY_AND_COSTLY: Final = {
+    "authorities": (client_hello(authorities(3)), client_hello(authorities(500))),
+    "OCSP responders": (client_hello(responders(1)), client_hello(responders(500))),
+    "cipher suites": (client_hello({}, cipher_count=400), client_hello({}, cipher_count=3_000)),
+    "size": (client_hello({PADDING: bytes(4_000)}), client_hello({PADDING: bytes(9_000)})),
+}
+
+
+async def gets_server_hello(port: int, hello: bytes, delivery: str) -> bool:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with closing(writer), suppress(ConnectionError):
+        if delivery == "second hello":  # a hello without a key share gets a HelloRetryRequest
+            writer.write(plain_records(HANDSHAKE, client_hello({KEY_SHARE: vector(2, b"")})))
+            change_cipher_spec = plain_records(CHANGE_CIPHER_SPEC, b"\x01")
+            await reader.readuntil(change_cipher_spec)
+            writer.write(change_cipher_spec)
+        if delivery == "in pieces":
+            records = plain_records(HANDSHAKE, hello, size=3)
+            for start in range(0, len(records), 7):
+                if not writer.is_closing():
+                    writer.write(records[start : start + 7])
+                await asyncio.sleep(0)
+        else:
+            writer.write(plain_records(HANDSHAKE, hello))
+        return await reader.read(1) == bytes([HANDSHAKE])
+    return False
+
+
+@pytest.mark.usefixtures("_logs_nothing")
+@pytest.mark.parametrize("delivery", ["whole", "in pieces", "second hello"])
+@pytest.mark.parametrize("part", ORDINARY_AND_COSTLY)
+@on_uvloop
+async def test_a_hello_that_would_take_much_memory_is_rejected(
+    pair: Pair, part: str, delivery: str
+) -> None:
+    ordinary, costly = ORDINARY_AND_COSTLY[part]
+    async with run_wallet(certificate=certificate_of(pair)) as wallet:
+        assert await gets_server_hello(wallet.port, ordinary, delivery)
+        assert not await gets_server_hello(wallet.port, costly, delivery)
+
+
+@pytest.mark.usefixtures("_logs_nothing")
+@pytest.mark.parametrize("moment", ["with the handshake", "after a request"])
+@on_uvloop
+async def test_a_renegotiation_is_cut_off_before_it_is_buffered(pair: Pair, moment: str) -> None:
+    """Only the start of its first record is sent, for whose rest OpenSSL would wait."""
+    renegotiation = plain_records(HANDSHAKE, bytes(100))[:-1]
+    context = pair.trusting()
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
+    tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+    async with run_wallet(certificate=certificate_of(pair)) as wallet:
+        reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
+        with closing(writer), suppress(ConnectionError):
+            with suppress(ssl.SSLWantReadError):
+                tls.do_handshake()
+            writer.write(outgoing.read())
+            server_hello_done = b"\x0e\x00\x00\x00"
+            incoming.write(await reader.readuntil(plain_records(HANDSHAKE, server_hello_done)))
+            with suppress(ssl.SSLWantReadError):
+                tls.do_handshake()
+            if moment == "after a request":
+                writer.write(outgoing.read())
+                incoming.write(await reader.read(65_536))
+                tls.write(HEALTH)
+                writer.write(outgoing.read())
+                incoming.write(await reader.read(65_536))
+                assert tls.read().startswith(OK)
+            writer.write(outgoing.read() + renegotiation)
+            await reader.read()
 
 
 @pytest.mark.usefixtures("_logs_nothing")
