@@ -124,6 +124,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._handler = self._serve()
             self._handler.connection_made(self)
             self.handshake_ended.set()
+            # Below the high-water mark, unread responses have no timeout and are in no backlog.
+            self._socket.set_write_buffer_limits(high=0)
             self._filter = None if self._tls.version() == "TLSv1.3" else RenegotiationFilter()
             self._admit(self._incoming.read())  # the records that followed the handshake's last
 

@@ -57,13 +57,13 @@ class HandshakeFilter:
         return all(_is_cheap(hello) for hello in self._take_hellos())
 
     def _take_hellos(self) -> Iterator[bytes]:
-        """Remove the complete messages, and yield the body of each ClientHello among them."""
+        """Remove the complete messages, and yield the body of each ClientHello that has lists."""
         messages = self._messages
         while len(messages) >= _MESSAGE_HEADER_BYTES:
             end = _MESSAGE_HEADER_BYTES + int.from_bytes(messages[1:_MESSAGE_HEADER_BYTES])
             if len(messages) < end:
                 return
-            if messages[0] == _CLIENT_HELLO:
+            if messages[0] == _CLIENT_HELLO and end > _VERSION_AND_RANDOM_BYTES:
                 yield bytes(messages[_MESSAGE_HEADER_BYTES:end])
             del messages[:end]
 

@@ -361,6 +361,26 @@ async def test_a_client_that_reads_no_responses_is_disconnected(pair: Pair) -> N
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_logs_nothing")
+@on_uvloop
+async def test_a_client_cannot_park_small_responses_in_the_proxy(pair: Pair) -> None:
+    """By default, asyncio buffers 64 KiB of them before a response has to wait."""
+    async with run_wallet(certificate=certificate_of(pair), send_timeout_s=0.5) as wallet:
+        wallet.open_port.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
+        async with connected(wallet.port, pair) as peer:
+            peer.send(HEALTH)
+            await peer.read()
+            (connection,) = wallet.app.callers.unidentified
+            client = peer.writer.get_extra_info("socket")
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_768)
+            cast("asyncio.Transport", peer.writer.transport).pause_reading()
+            peer.send(HEALTH * 2_000)
+            while connection.transport is not None:
+                assert connection.transport.get_write_buffer_size() < 20_000
+                await asyncio.sleep(0.01)
+
+
+@pytest.mark.slow
 @on_uvloop
 async def test_unread_replies_to_key_updates_do_not_pile_up(pair: Pair) -> None:
     """Some releases of OpenSSL reply to each key update, and others only before the next data."""
