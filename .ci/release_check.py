@@ -284,7 +284,7 @@ def main(arguments: list[str], checks: dict[str, Check], machine: Machine) -> in
     for name, check in checks.items():
         if name not in names and check.after_failed not in failed:
             continue
-        with _turn(machine, is_exclusive=check.runs_alone):
+        with _machine_lock(machine, is_exclusive=check.runs_alone):
             if check.runs_alone and not _becomes_idle(machine):
                 print(f"{name}: not started. Stop the other programs, and run this again.")
                 was_busy = True
@@ -311,7 +311,7 @@ def _has_changed(check: Check, commit: str) -> bool:
 
 
 @contextmanager
-def _turn(machine: Machine, *, is_exclusive: bool) -> Iterator[None]:
+def _machine_lock(machine: Machine, *, is_exclusive: bool) -> Iterator[None]:
     """Wait until a check may run. Runs in several clones share the machine through a lock."""
     if not machine.lock.exists():
         machine.lock.touch()

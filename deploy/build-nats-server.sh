@@ -1,6 +1,6 @@
 #!/bin/sh
 # usage: build-nats-server.sh FOLDER
-# Builds nats-server from its makers' Go module, and prints the binary's path. The release is the one
+# Builds nats-server from its official Go module, and prints the binary's path. The release is the one
 # that the Dockerfile names. FOLDER is an absolute path. If Go is not on PATH, micromamba fetches it.
 set -eu
 folder=$1

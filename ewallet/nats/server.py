@@ -22,7 +22,7 @@ from infra.runtime.only_reader import server_name_suffix
 PROBE_PAUSE_S: Final = 0.02
 
 _CONTAINER_SHARE: Final = 0.25
-"""The part of a container's memory that is nats-server's. The services need the rest."""
+"""The share of a container's memory that nats-server gets. The services need the rest."""
 _QUEUE_HEADROOM_FACTOR: Final = 2
 """Go's garbage collector runs almost continuously once the live data approaches GOMEMLIMIT."""
 
