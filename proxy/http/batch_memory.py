@@ -40,7 +40,7 @@ _READ_AHEAD_BYTES: Final = 256 * 1_024
 
 
 class WaitingBody:
-    """What has been read ahead of a batch that waits for a slot, as part of the receive backlog.
+    """What has been read ahead of a batch that waits for a slot, as part of a backlog.
 
     Any number of callers may wait, so the slots don't limit this memory.
     """

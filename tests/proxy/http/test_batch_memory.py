@@ -166,6 +166,32 @@ async def test_batches_that_wait_for_a_slot_count_in_the_receive_backlog(
         connection.connection_lost(None)
 
 
+async def test_customers_cannot_abort_a_backends_batches_that_wait_for_a_slot(proxy: Proxy) -> None:
+    """Each customer has fewer bytes waiting than the backend, but together they have far more."""
+    tokens = [proxy.issuer.token(sub=f"eve-{number}", scope="transfer") for number in range(200)]
+    backend = proxy.issuer.token(sub="payroll", scope="transfer every-account")
+    in_slots = [proxy.begin(token, 10**6) for token in tokens[:12]]
+    await asyncio.sleep(1)
+    of_backend = [proxy.begin(backend, 10**6) for _ in range(8)]
+    await asyncio.sleep(1)
+    waiting = [proxy.begin(token, 10**6) for token in tokens[12:]]
+    await asyncio.sleep(1)
+    assert any(socket.is_aborted for socket, _ in waiting)
+    assert not any(socket.is_aborted for socket, _ in of_backend)
+    for _, connection in in_slots + of_backend + waiting:
+        connection.connection_lost(None)
+
+
+async def test_the_waiting_batches_of_backends_are_bounded_too(proxy: Proxy) -> None:
+    scope = "transfer every-account"
+    tokens = [proxy.issuer.token(sub=f"shop-{number}", scope=scope) for number in range(25)]
+    begun = [proxy.begin(token, 10**6) for token in tokens * 8]
+    await asyncio.sleep(1)
+    assert sum(not socket.is_aborted for socket, _ in begun) == 16 + RECEIVE_BYTES_MAX // 2**18
+    for _, connection in begun:
+        connection.connection_lost(None)
+
+
 async def test_batches_that_time_out_are_freed_without_the_garbage_collector(
     proxy: Proxy, largest: bytes
 ) -> None:
