@@ -32,6 +32,10 @@ _ARROW_BYTES_MAX: Final = 160 * 2**20
 _ARROW_ROW_BYTES: Final = 320
 """Three ids of the greatest length, and the numbers that the gateway keeps for a transfer."""
 
+_ARROW_GROWTH_MAX: Final = 128
+"""A parsed Arrow batch takes less than so many times the size of its body. Each row has at least
+the 8 bytes of its amount, and dictionaries decode to at most ARROW_EXPANSION_MAX times the body."""
+
 _CHARACTER_BYTES_MAX: Final = 5
 """A character takes up to four bytes in a string, and one more in the string's cached UTF-8."""
 
@@ -69,9 +73,9 @@ def arrow_bytes(body_bytes: int, row_count: int, memos: Strings | None) -> int:
     return body_bytes + _ARROW_ROW_BYTES * row_count + with_cached_utf8
 
 
-def arrow_bytes_max(limits: ArrowLimits) -> int:
-    """Return the memory of the largest Arrow batch within these limits."""
-    return int(limits.scale * _ARROW_BYTES_MAX)
+def arrow_bytes_max(body_bytes: int, limits: ArrowLimits) -> int:
+    """Return the most memory that an Arrow batch with such a body can take once it is parsed."""
+    return min(_ARROW_GROWTH_MAX * body_bytes, int(limits.scale * _ARROW_BYTES_MAX))
 
 
 class Reservation:
@@ -106,8 +110,9 @@ class BatchMemory:
     """
 
     def __init__(self, limits: ArrowLimits) -> None:
-        self._for_customers = WeightedSemaphore(arrow_bytes_max(limits))
-        self._all = WeightedSemaphore(2 * arrow_bytes_max(limits))
+        largest_bytes = arrow_bytes_max(limits.bytes_max, limits)
+        self._for_customers = WeightedSemaphore(largest_bytes)
+        self._all = WeightedSemaphore(2 * largest_bytes)
 
     @contextmanager
     def reservation(self, *, is_customer: bool) -> Iterator[Reservation]:

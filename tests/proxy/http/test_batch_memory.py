@@ -144,6 +144,13 @@ async def test_ordinary_batches_of_the_greatest_length_never_wait(proxy: Proxy) 
     assert await proxy.send_all(body, "shop", "shop", "treasury", "treasury") == [200] * 4
 
 
+async def test_a_small_arrow_batch_does_not_wait_for_another_customers_pending_one(
+    proxy: Proxy,
+) -> None:
+    body = stream(pa.Table.from_pylist([payment("t1")]))
+    assert await proxy.send_all(body, "eve", "mallory") == [200, 200]
+
+
 async def test_customers_leave_room_for_a_backends_largest_batch(
     proxy: Proxy, largest: bytes
 ) -> None:
