@@ -24,8 +24,10 @@ from proxy.requests.columns import Strings
 
 JSON_BYTES_MAX: Final = 24 * 2**20
 """The memory of the largest JSON batch, of transfers or accounts."""
-_JSON_ITEM_BYTES: Final = 2_048
-"""The rejection of an invalid item, which takes more than a valid item's columns."""
+_JSON_ITEM_BYTES: Final = 512
+"""A valid item's command or columns, without its text."""
+_JSON_REJECTION_BYTES: Final = 2_048
+"""The outcome of an invalid item, with its errors."""
 
 _ARROW_BYTES_MAX: Final = 160 * 2**20
 """The memory of the largest Arrow batch that the default limits admit."""
@@ -61,9 +63,10 @@ class WaitingBody:
         self._request.task.cancel()
 
 
-def json_bytes(body_bytes: int, item_count: int) -> int:
+def json_bytes(body_bytes: int, valid_count: int, rejected_count: int) -> int:
     """Estimate the memory of a parsed JSON batch."""
-    return _CHARACTER_BYTES_MAX * body_bytes + _JSON_ITEM_BYTES * item_count
+    text_bytes = _CHARACTER_BYTES_MAX * body_bytes
+    return text_bytes + _JSON_ITEM_BYTES * valid_count + _JSON_REJECTION_BYTES * rejected_count
 
 
 def arrow_bytes(body_bytes: int, row_count: int, memos: Strings | None) -> int:

@@ -144,6 +144,19 @@ async def test_ordinary_batches_of_the_greatest_length_never_wait(proxy: Proxy) 
     assert await proxy.send_all(body, "shop", "shop", "treasury", "treasury") == [200] * 4
 
 
+@pytest.mark.parametrize("path", ["/wallet/transfers", "/wallet/accounts"])
+async def test_valid_json_items_reserve_less_than_rejections(proxy: Proxy, path: str) -> None:
+    """Counted as rejections, the first batch's items would leave no room to parse the second."""
+    if path == "/wallet/accounts":
+        items = [{"account_id": f"a{number}", "currency": "USD"} for number in range(5_000)]
+    else:
+        fields = {"from_account_id": "issuer", "to_account_id": "ann", "currency": "USD"}
+        items = [{"transaction_id": f"t{n}", "amount": "1", **fields} for n in range(5_000)]
+    body = json.dumps(items).encode()
+    sends = [proxy.send(caller, body, JSON, path) for caller in ("shop", "treasury")]
+    assert await asyncio.gather(*sends) == [200, 200]
+
+
 async def test_a_small_arrow_batch_does_not_wait_for_another_customers_pending_one(
     proxy: Proxy,
 ) -> None:
