@@ -24,13 +24,19 @@ from proxy.requests.columns import Strings
 
 JSON_BYTES_MAX: Final = 24 * 2**20
 """The memory of the largest JSON batch, of transfers or accounts."""
-_JSON_ITEM_BYTES: Final = 2_048
-"""The rejection of an invalid item, which takes more than a valid item's columns."""
+_JSON_ITEM_BYTES: Final = 512
+"""A valid item's command or columns, without its text."""
+_JSON_REJECTION_BYTES: Final = 2_048
+"""The outcome of an invalid item, with its errors."""
 
 _ARROW_BYTES_MAX: Final = 160 * 2**20
 """The memory of the largest Arrow batch that the default limits admit."""
 _ARROW_ROW_BYTES: Final = 320
 """Three ids of the greatest length, and the numbers that the gateway keeps for a transfer."""
+
+_ARROW_GROWTH_MAX: Final = 128
+"""A parsed Arrow batch takes less than so many times the size of its body. Each row has at least
+the 8 bytes of its amount, and dictionaries decode to at most ARROW_EXPANSION_MAX times the body."""
 
 _CHARACTER_BYTES_MAX: Final = 5
 """A character takes up to four bytes in a string, and one more in the string's cached UTF-8."""
@@ -40,7 +46,7 @@ _READ_AHEAD_BYTES: Final = 256 * 1_024
 
 
 class WaitingBody:
-    """What has been read ahead of a batch that waits for a slot, as part of the receive backlog.
+    """What has been read ahead of a batch that waits for a slot, as part of a backlog.
 
     Any number of callers may wait, so the slots don't limit this memory.
     """
@@ -57,9 +63,10 @@ class WaitingBody:
         self._request.task.cancel()
 
 
-def json_bytes(body_bytes: int, item_count: int) -> int:
+def json_bytes(body_bytes: int, valid_count: int, rejected_count: int) -> int:
     """Estimate the memory of a parsed JSON batch."""
-    return _CHARACTER_BYTES_MAX * body_bytes + _JSON_ITEM_BYTES * item_count
+    text_bytes = _CHARACTER_BYTES_MAX * body_bytes
+    return text_bytes + _JSON_ITEM_BYTES * valid_count + _JSON_REJECTION_BYTES * rejected_count
 
 
 def arrow_bytes(body_bytes: int, row_count: int, memos: Strings | None) -> int:
@@ -69,9 +76,9 @@ def arrow_bytes(body_bytes: int, row_count: int, memos: Strings | None) -> int:
     return body_bytes + _ARROW_ROW_BYTES * row_count + with_cached_utf8
 
 
-def arrow_bytes_max(limits: ArrowLimits) -> int:
-    """Return the memory of the largest Arrow batch within these limits."""
-    return int(limits.scale * _ARROW_BYTES_MAX)
+def arrow_bytes_max(body_bytes: int, limits: ArrowLimits) -> int:
+    """Return the most memory that an Arrow batch with such a body can take once it is parsed."""
+    return min(_ARROW_GROWTH_MAX * body_bytes, int(limits.scale * _ARROW_BYTES_MAX))
 
 
 class Reservation:
@@ -106,8 +113,9 @@ class BatchMemory:
     """
 
     def __init__(self, limits: ArrowLimits) -> None:
-        self._for_customers = WeightedSemaphore(arrow_bytes_max(limits))
-        self._all = WeightedSemaphore(2 * arrow_bytes_max(limits))
+        largest_bytes = arrow_bytes_max(limits.bytes_max, limits)
+        self._for_customers = WeightedSemaphore(largest_bytes)
+        self._all = WeightedSemaphore(2 * largest_bytes)
 
     @contextmanager
     def reservation(self, *, is_customer: bool) -> Iterator[Reservation]:

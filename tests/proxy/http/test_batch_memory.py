@@ -144,6 +144,26 @@ async def test_ordinary_batches_of_the_greatest_length_never_wait(proxy: Proxy) 
     assert await proxy.send_all(body, "shop", "shop", "treasury", "treasury") == [200] * 4
 
 
+@pytest.mark.parametrize("path", ["/wallet/transfers", "/wallet/accounts"])
+async def test_valid_json_items_reserve_less_than_rejections(proxy: Proxy, path: str) -> None:
+    """Counted as rejections, the first batch's items would leave no room to parse the second."""
+    if path == "/wallet/accounts":
+        items = [{"account_id": f"a{number}", "currency": "USD"} for number in range(5_000)]
+    else:
+        fields = {"from_account_id": "issuer", "to_account_id": "ann", "currency": "USD"}
+        items = [{"transaction_id": f"t{n}", "amount": "1", **fields} for n in range(5_000)]
+    body = json.dumps(items).encode()
+    sends = [proxy.send(caller, body, JSON, path) for caller in ("shop", "treasury")]
+    assert await asyncio.gather(*sends) == [200, 200]
+
+
+async def test_a_small_arrow_batch_does_not_wait_for_another_customers_pending_one(
+    proxy: Proxy,
+) -> None:
+    body = stream(pa.Table.from_pylist([payment("t1")]))
+    assert await proxy.send_all(body, "eve", "mallory") == [200, 200]
+
+
 async def test_customers_leave_room_for_a_backends_largest_batch(
     proxy: Proxy, largest: bytes
 ) -> None:
@@ -162,6 +182,32 @@ async def test_batches_that_wait_for_a_slot_count_in_the_receive_backlog(
     await asyncio.sleep(1)
     assert sum(not socket.is_aborted for socket, _ in begun) == 12 + waiting_max
     assert await proxy.send("shop", b"[{}]", JSON) == 200
+    for _, connection in begun:
+        connection.connection_lost(None)
+
+
+async def test_customers_cannot_abort_a_backends_batches_that_wait_for_a_slot(proxy: Proxy) -> None:
+    """Each customer has fewer bytes waiting than the backend, but together they have far more."""
+    tokens = [proxy.issuer.token(sub=f"eve-{number}", scope="transfer") for number in range(200)]
+    backend = proxy.issuer.token(sub="payroll", scope="transfer every-account")
+    in_slots = [proxy.begin(token, 10**6) for token in tokens[:12]]
+    await asyncio.sleep(1)
+    of_backend = [proxy.begin(backend, 10**6) for _ in range(8)]
+    await asyncio.sleep(1)
+    waiting = [proxy.begin(token, 10**6) for token in tokens[12:]]
+    await asyncio.sleep(1)
+    assert any(socket.is_aborted for socket, _ in waiting)
+    assert not any(socket.is_aborted for socket, _ in of_backend)
+    for _, connection in in_slots + of_backend + waiting:
+        connection.connection_lost(None)
+
+
+async def test_the_waiting_batches_of_backends_are_bounded_too(proxy: Proxy) -> None:
+    scope = "transfer every-account"
+    tokens = [proxy.issuer.token(sub=f"shop-{number}", scope=scope) for number in range(25)]
+    begun = [proxy.begin(token, 10**6) for token in tokens * 8]
+    await asyncio.sleep(1)
+    assert sum(not socket.is_aborted for socket, _ in begun) == 16 + RECEIVE_BYTES_MAX // 2**18
     for _, connection in begun:
         connection.connection_lost(None)
 
