@@ -81,7 +81,7 @@ def arrow_bytes_max(body_bytes: int, limits: ArrowLimits) -> int:
     return min(_ARROW_GROWTH_MAX * body_bytes, int(limits.scale * _ARROW_BYTES_MAX))
 
 
-class Reservation:
+class MemoryReservation:
     """The memory that one batch has reserved."""
 
     def __init__(self, budgets: Sequence[WeightedSemaphore]) -> None:
@@ -118,9 +118,11 @@ class BatchMemory:
         self._all = WeightedSemaphore(2 * largest_bytes)
 
     @contextmanager
-    def reservation(self, *, is_customer: bool) -> Iterator[Reservation]:
+    def reservation(self, *, is_customer: bool) -> Iterator[MemoryReservation]:
         """Yield an empty reservation, and give back all of it at the end of the block."""
-        reservation = Reservation([self._for_customers, self._all] if is_customer else [self._all])
+        reservation = MemoryReservation(
+            [self._for_customers, self._all] if is_customer else [self._all]
+        )
         try:
             yield reservation
         finally:
