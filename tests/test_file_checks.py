@@ -17,7 +17,9 @@ SWALLOW_ERRORS: Final = {
     *("lexists", "isdir", "isfile", "islink", "ismount", "access"),
     *("glob", "iglob", "rglob", "walk", "fwalk"),
 }
-CANDIDATE: Final = re.compile(rf"\.({'|'.join(SWALLOW_ERRORS)})\b|ignore_|from (os|glob)\b")
+CANDIDATE: Final = re.compile(
+    rf"\.({'|'.join(SWALLOW_ERRORS)})\b|ignore_|exist_ok|from (os|glob)\b"
+)
 NAMESAKES: Final = {
     "infra/backup/locations.py": ["entry.is_dir", "entry.is_dir"],  # os.DirEntry
     "infra/storage/s3.py": ["(self / 'probe').exists", "self.exists"],  # S3Path
@@ -34,7 +36,7 @@ def banned_in(source: str) -> Iterator[str]:
         match node:
             case ast.Attribute(attr=name) if name in SWALLOW_ERRORS:
                 yield ast.unparse(node)
-            case ast.keyword(arg="ignore_errors" | "ignore_cleanup_errors"):
+            case ast.keyword(arg="ignore_errors" | "ignore_cleanup_errors" | "exist_ok"):
                 yield ast.unparse(node)
             case ast.ImportFrom(module="os" | "os.path" | "glob"):
                 yield from (each.name for each in node.names if each.name in SWALLOW_ERRORS)
@@ -60,6 +62,7 @@ def test_the_server_asks_about_files_only_in_ways_that_raise_errors() -> None:
         "os.access(path, os.F_OK)",
         "from os.path import isdir",
         "shutil.rmtree(path, ignore_errors=True)",
+        "path.mkdir(exist_ok=True)",
     ],
 )
 def test_each_spelling_is_noticed(source: str) -> None:

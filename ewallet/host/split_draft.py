@@ -16,7 +16,14 @@ from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_file, sync_folder
 from infra.storage.partition_store import history_folder
-from infra.storage.paths import exists, find_paths, is_folder, is_link, is_mount_point
+from infra.storage.paths import (
+    ensure_folder,
+    exists,
+    find_paths,
+    is_folder,
+    is_link,
+    is_mount_point,
+)
 
 
 @contextmanager
@@ -60,7 +67,7 @@ def link_files(source: Path, target: Path) -> None:
     Hard links are safe, because a finished file is only ever unlinked, or repaired to what it was.
     An unfinished one (`*.new`) is overwritten in place, so it is left out.
     """
-    target.mkdir(parents=True, exist_ok=True)
+    ensure_folder(target)
     for path in source.iterdir():
         if is_folder(path):
             link_files(path, target / path.name)

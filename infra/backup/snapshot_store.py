@@ -45,7 +45,7 @@ from infra.storage.checked_file import (
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import DOWNLOAD, SNAPSHOT, snapshot_files
-from infra.storage.paths import exists, find_paths, is_transient
+from infra.storage.paths import ensure_folder, exists, find_paths, is_transient
 
 _log = logging.getLogger(__name__)
 
@@ -219,7 +219,7 @@ class SnapshotStore:
         a retry finds them, and from which `PartitionStore` deletes any that are left.
         """
         began_s = perf_counter()
-        folder.mkdir(parents=True, exist_ok=True)
+        ensure_folder(folder)
         verified = {file: folder / f"{file.sha256}.verified" for file in manifest.files}
         # Small files first, because they are the first to be superseded and pruned.
         for file in sorted(manifest.files, key=lambda each: each.size_bytes):
@@ -239,7 +239,7 @@ class SnapshotStore:
         This deletes the folder's files, so it must have no snapshot worth keeping.
         """
         began_s = perf_counter()
-        folder.mkdir(parents=True, exist_ok=True)
+        ensure_folder(folder)
         state = manifest.files[-1]
         verified = folder / f"{state.sha256}.verified"
         if not self._provide(manifest.name_of(state), state, verified):

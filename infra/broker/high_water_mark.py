@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from contracts.messages.frames import HASH_BYTES
 from contracts.partitions import partition_name
 from infra.storage.checked_file import sync_file
-from infra.storage.paths import exists, find_paths
+from infra.storage.paths import ensure_folder, exists, find_paths
 
 _MAGIC: Final = b"witness\x01"
 _BODY: Final = struct.Struct(f"<8sqq{HASH_BYTES}s")  # magic, sequence, stream sequence, hash
@@ -77,7 +77,7 @@ class HighWaterMarkFile:
 
         Raise HighWaterMarkInUseError if another process has it open.
         """
-        path.parent.mkdir(parents=True, exist_ok=True)
+        ensure_folder(path.parent)
         self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -73,6 +73,26 @@ def is_mount_point(path: Path) -> bool:
     return is_folder(path) and path.stat().st_dev != (path / "..").stat().st_dev
 
 
+def ensure_folder(folder: Path, mode: int = 0o777, *, parents: bool = True) -> None:
+    """Create a folder unless it exists. The `mode` applies only to the folder itself.
+
+    Raise NotADirectoryError if a file is in the way, and never FileExistsError, by which a backup's
+    location says that an object is stored already. `Path.mkdir(exist_ok=True)` raises that error if
+    the folder exists but its stat(2) fails.
+    """
+    if is_folder(folder):
+        return
+    if parents and folder.parent != folder:
+        ensure_folder(folder.parent)
+    try:
+        folder.mkdir(mode)
+    except FileExistsError:
+        if not is_folder(folder):  # otherwise another process was faster
+            raise NotADirectoryError(
+                errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(folder)
+            ) from None
+
+
 def find_paths(folder: Path, pattern: str) -> list[Path]:
     """Return the sorted paths below a folder that match a pattern such as "history/*/ids-?".
 

@@ -16,7 +16,7 @@ from infra.backup.snapshot_store import SnapshotStore, unfinished_download
 from infra.backup.timeline import Bookmark, cut_name, read_bookmark, store_bookmark
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
 from infra.storage.partition_store import DOWNLOAD
-from tests.support.failing_calls import ALWAYS, failing
+from tests.support.failing_calls import ALWAYS, each_call_failing, failing
 from tests.writer.archived_journal import JOURNAL, MESSAGES
 
 PART = f"{JOURNAL}/1"
@@ -135,3 +135,26 @@ def test_a_stored_object_is_synced_before_it_gets_its_name_and_its_folder_afterw
     whole_file_without_name = path.stat().st_ino, path.stat().st_size, False
     folder_with_name = path.parent.stat().st_ino, None, True
     assert synced[-2:] == [whole_file_without_name, folder_with_name]
+
+
+def test_an_object_whose_folder_fails_is_not_reported_as_stored(tmp_path: Path) -> None:
+    location = Folder(tmp_path)
+    location.create("cuts/0", b"first")
+
+    def store() -> None:
+        try:
+            location.create("cuts/1", b"second")
+        except FileExistsError:
+            pytest.fail("the caller would go on without this object")
+
+    def delete() -> None:
+        (tmp_path / "cuts/1").unlink(missing_ok=True)
+
+    each_call_failing(store, delete, "stat")
+
+
+def test_a_file_in_place_of_a_folder_is_not_reported_as_a_stored_object(tmp_path: Path) -> None:
+    (tmp_path / "cuts").touch()
+
+    with pytest.raises(NotADirectoryError):
+        Folder(tmp_path).create("cuts/0", b"first")
