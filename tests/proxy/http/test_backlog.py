@@ -1,13 +1,20 @@
 """Large headers and unread responses take a bounded amount of a proxy's memory."""
 
 import asyncio
-from contextlib import ExitStack, suppress
+import socket
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
 
+from bench.loads.floods import head
+from contracts.limits import COALESCED_BYTES_MAX
 from proxy.http.backlog import Backlog
+from tests.proxy.access.issuer import NAME, Issuer, authenticator_for, guarded_wallet
+from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import DEADLINE_S
 
 
@@ -23,8 +30,8 @@ def test_the_caller_with_the_most_unsent_bytes_loses_its_oldest_connections() ->
     for _ in range(2):  # the second round finds all bytes released
         sockets = [Socket() for _ in range(6)]
         with ExitStack() as stack:
-            for caller, socket in zip("baaaab", sockets, strict=True):
-                stack.enter_context(backlog.counting(caller, socket, 10))
+            for caller, connection in zip("baaaab", sockets, strict=True):
+                stack.enter_context(backlog.counting(caller, connection, 10))
         assert [at for at, each in enumerate(sockets) if each.is_aborted] == [1, 2]
 
 
@@ -70,18 +77,79 @@ async def test_connections_share_a_limit_on_large_headers(open_wallet: Any, sent
 
 
 async def test_bodies_and_earlier_requests_evict_nobody(open_wallet: Any) -> None:
-    async with open_wallet(receive_backlog=Backlog(1)) as wallet, asyncio.timeout(DEADLINE_S):
+    backlog = Backlog(1)  # shared, so that counting a body would evict the stranger
+    async with (
+        open_wallet(receive_backlog=backlog, backend_receive_backlog=backlog) as wallet,
+        asyncio.timeout(DEADLINE_S),
+    ):
         reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
         writer.write(HEAD + PADDING)
-        headers = {"Content-Type": "application/json", "X-Padding": "x" * 2_000}
+        headers = {"Content-Type": "application/x-ndjson", "X-Padding": "x" * 2_000}
+        path = "/wallet/transfer/coalesced"  # unlike a batch, it never waits for a slot
+        body = b" " * COALESCED_BYTES_MAX
         for _ in range(10):
-            body = b"[%b]" % (b" " * 500_000)
-            async with wallet.client.post("/wallet/transfers", data=body, headers=headers) as reply:
+            async with wallet.client.post(path, data=body, headers=headers) as reply:
+                assert reply.status == 200
                 await reply.read()
         writer.write(b"\r\n")
         status_line = await reader.readline()
         writer.close()
     assert status_line == b"HTTP/1.1 200 OK\r\n"
+
+
+LARGE = {"send": head("GET /openapi.json", {}), "receive": HEAD + PADDING * 2 + b"\r\n"}
+"""By direction, a request that keeps bytes in a backlog: its unread response, or its headers."""
+
+
+@asynccontextmanager
+async def stalled_client(wallet: HttpWallet, token: str, request: bytes) -> AsyncIterator[None]:
+    """Identify a new connection with a token, then send a request, and don't read its response."""
+    wallet.open_port.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
+    client = socket.socket()
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
+    client.connect((wallet.host, wallet.port))
+    reader, writer = await asyncio.open_connection(sock=client, limit=1_024)
+    try:
+        writer.write(head("GET /wallet/accounts/none", {"Authorization": f"Bearer {token}"}))
+        await reader.readuntil(b"}")
+        writer.write(request)
+        await reader.readuntil(b"200 OK\r\n")
+        yield
+    finally:
+        writer.transport.abort()
+
+
+@pytest.mark.parametrize("direction", LARGE)
+async def test_customers_evict_each_other_but_never_a_backend(
+    tmp_path: Path, direction: str
+) -> None:
+    issuer = Issuer(tmp_path)
+    limits = {f"{direction}_backlog": Backlog(1), "send_timeout_s": 2 * DEADLINE_S}
+    async with (
+        guarded_wallet(authenticator_for(issuer), **limits) as wallet,
+        asyncio.timeout(DEADLINE_S),
+        stalled_client(wallet, issuer.token(sub="payroll"), LARGE[direction]),
+        stalled_client(wallet, issuer.token(sub="eve", scope="read"), LARGE[direction]),
+        stalled_client(wallet, issuer.token(sub="mallory", scope="read"), LARGE[direction]),
+    ):
+        assert connections_of(wallet, "payroll", "eve", "mallory") == [1, 0, 1]
+
+
+@pytest.mark.parametrize("direction", LARGE)
+async def test_the_backlogs_of_backends_are_bounded_too(tmp_path: Path, direction: str) -> None:
+    issuer = Issuer(tmp_path)
+    limits = {f"backend_{direction}_backlog": Backlog(1), "send_timeout_s": 2 * DEADLINE_S}
+    async with (
+        guarded_wallet(authenticator_for(issuer), **limits) as wallet,
+        asyncio.timeout(DEADLINE_S),
+        stalled_client(wallet, issuer.token(sub="payroll"), LARGE[direction]),
+        stalled_client(wallet, issuer.token(sub="billing"), LARGE[direction]),
+    ):
+        assert connections_of(wallet, "payroll", "billing") == [0, 1]
+
+
+def connections_of(wallet: HttpWallet, *subjects: str) -> list[int]:
+    return [wallet.app.callers.quota_of(f"{NAME}#{each}").connections.used for each in subjects]
 
 
 BURST = 500
@@ -101,7 +169,7 @@ async def pongs_for_a_burst(websocket: aiohttp.ClientWebSocketResponse) -> int:
 @pytest.mark.slow
 async def test_websockets_share_a_limit_on_unread_messages(open_wallet: Any) -> None:
     async with (
-        open_wallet(receive_backlog=Backlog(1)) as wallet,
+        open_wallet(backend_receive_backlog=Backlog(1)) as wallet,
         asyncio.timeout(DEADLINE_S),
         wallet.client.ws_connect("/wallet/subscribe") as first,
         wallet.client.ws_connect("/wallet/subscribe") as second,
