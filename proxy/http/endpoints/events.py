@@ -9,7 +9,6 @@ from proxy.access.identity import Scope
 from proxy.http.app import App, Request
 from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
 from proxy.http.whole_response import WholeResponse, json_response
-from proxy.problems import Problem
 from proxy.requests.feed_cursor import NOW
 from proxy.requests.parameters import EventsParameters
 from proxy.requests.preferences import parse_preferences
@@ -33,8 +32,7 @@ async def events(app: App, request: Request) -> WholeResponse:
         page = await feed.page(cursor, limit=limit, wait_ms=wait_ms)
     else:
         page = await feed.first_page(limit=limit, wait_ms=wait_ms)
-    if not (app.authenticator.is_off or app.authenticator.is_current(request.identity)):
-        raise Problem(problems.UNAUTHENTICATED, "Your key or token expired or was revoked.")
+    app.authenticator.check_current(request.identity)
     documents = [event_document(*record) for record in page.records]
     body: EventPage = {"events": documents, "cursor": str(page.cursor), "has_more": page.has_more}
     if page.begins_ms is not None:

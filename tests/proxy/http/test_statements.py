@@ -2,6 +2,7 @@
 
 import asyncio
 import csv
+import time
 from collections.abc import AsyncIterator
 from decimal import Decimal
 from itertools import accumulate
@@ -12,6 +13,9 @@ import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, WalletClient
+from proxy.access.authentication import Authenticator
+from proxy.access.identity import Scope
+from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import HttpWallet
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet
 
@@ -131,3 +135,27 @@ async def test_a_download_that_breaks_off_is_an_error(live: LiveWallet) -> None:
         live.gateway.stop_waiting()  # as on shutdown
         with pytest.raises(UnavailableError):
             _ = [chunk async for chunk in chunks]
+
+
+@pytest.mark.parametrize("cause", ["expired", "revoked"])
+async def test_a_download_ends_with_its_key(monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+    """Otherwise a slow reader of a long statement could keep the connection for days."""
+    expires_at = int(time.time()) + 3_600
+    key, stored = key_for("bank", *Scope, expires_at=expires_at)
+    authenticator = Authenticator()
+    authenticator.use_keys([stored])
+    async with guarded_wallet(authenticator) as wallet:
+        wallet.client.headers["Authorization"] = f"Bearer {key}"
+        await wallet.open("issuer", overdraft="1000.00")
+        await wallet.open("ann")
+        async with AsyncWalletClient(wallet.url, key=key) as client:
+            await pay_cents(client, 10 * PAGE_ENTRIES_MAX)
+            wallet.time.passed_ms += DAY_MS
+            chunks = client.statement_csv("ann", until="2023-11-14")
+            await anext(chunks)
+            if cause == "expired":
+                monkeypatch.setattr(time, "time", lambda: expires_at)
+            else:
+                authenticator.use_keys([])
+            with pytest.raises(UnavailableError):
+                _ = [chunk async for chunk in chunks]
