@@ -138,6 +138,24 @@ async def test_json_batches_share_the_budget(proxy: Proxy, largest: bytes, path:
     assert await proxy.send("treasury", b"[{}]", JSON, path) == 200
 
 
+async def test_the_waits_for_a_slot_and_for_memory_have_a_limit_each(
+    proxy: Proxy, largest: bytes
+) -> None:
+    """Stalled bodies hold the customers' slots for 10 s, and a pending batch all their memory."""
+    loop = asyncio.get_running_loop()
+    tokens = [proxy.issuer.token(sub=f"trudy-{number}", scope="transfer") for number in range(12)]
+    stalled = [proxy.begin(token, 999) for token in tokens]
+    await asyncio.sleep(1)
+    started_s = loop.time()
+    waiting = asyncio.create_task(proxy.send("mallory", b"[{}]", JSON))
+    await asyncio.sleep(8)
+    holding = asyncio.create_task(proxy.send("eve", largest))
+    assert (await waiting, round(loop.time() - started_s)) == (503, 9 + 20)
+    await holding
+    for _, connection in stalled:
+        connection.connection_lost(None)
+
+
 async def test_ordinary_batches_of_the_greatest_length_never_wait(proxy: Proxy) -> None:
     rows = [payment(f"order-{number}") for number in range(LIMITS.transfers_max)]
     body = stream(pa.Table.from_pylist(rows))
