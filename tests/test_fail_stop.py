@@ -18,7 +18,7 @@ FOR_ONE_CALLER: Final = {
     "proxy/http/pacing.py": {"_schedule_rest"},
     "proxy/http/port.py": {"begin", "_begin", "_handshake", "_watch"},
     "proxy/http/request_log.py": {"_open_window"},
-    "proxy/http/tls.py": {"_receive", "close"},
+    "proxy/http/tls.py": {"_receive"},
     "proxy/live/send_queue.py": {"hang_up", "_check_later"},
     "proxy/live/websocket.py": {"_begin_transfer"},
     "proxy/metrics/exporter.py": {"scrape"},

@@ -26,9 +26,6 @@ _RECORD_BYTES_MAX: Final = 16 * 1_024
 _OVERHEAD_BYTES_PER_TURN: Final = 4 * 1_024
 """About 150 key updates, or the framing of 180 ordinary requests."""
 
-_FLUSH_TIMEOUT_S: Final = 10.0
-"""Time limit for the client of a closing connection to read the rest of its data."""
-
 
 class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     """The server's side of TLS: a protocol to the socket's transport, and a transport to HTTP.
@@ -59,7 +56,6 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self._turn: asyncio.Task[None] | None = None
         """The task that waits for the next turn. Meanwhile, the socket is not read."""
         self._is_paused_by_handler = False
-        self._flush_timer: asyncio.TimerHandle | None = None
 
     # The protocol of the socket's transport
 
@@ -96,8 +92,6 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell the handler, and break the reference cycle with it."""
         self.handshake_ended.set()
-        if self._flush_timer is not None:
-            self._flush_timer.cancel()
         handler = self._handler
         self._handler = None
         if handler is not None:
@@ -212,15 +206,16 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self._socket.write(b"".join(records))
 
     def close(self) -> None:
-        """Send close_notify, and close the socket once its write buffer is empty."""
+        """Send close_notify, and close the socket once its write buffer is empty.
+
+        As without TLS, the handler must abort a connection whose client never reads that buffer.
+        """
         if self.is_closing():
             return
         with suppress(ssl.SSLError):  # we needn't wait for the client's (RFC 8446, section 6.1)
             self._tls.unwrap()
         self._flush()
         self._socket.close()
-        if self._socket.get_write_buffer_size():
-            self._flush_timer = asyncio.get_running_loop().call_later(_FLUSH_TIMEOUT_S, self.abort)
 
     def abort(self) -> None:
         """Close the connection at once, and discard what has not been sent."""

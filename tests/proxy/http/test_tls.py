@@ -381,6 +381,36 @@ async def test_a_client_cannot_park_small_responses_in_the_proxy(pair: Pair) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_logs_nothing")
+@pytest.mark.parametrize("ending", ["silence", "close_notify", "half-close"])
+@on_uvloop
+async def test_an_unread_response_does_not_keep_a_closing_connection_open(
+    pair: Pair, ending: str
+) -> None:
+    limits: dict[str, Any] = {"idle_timeout_s": 1, "send_timeout_s": 0.1}
+    async with run_wallet(certificate=certificate_of(pair), **limits) as wallet:
+        wallet.open_port.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
+        async with connected(wallet.port, pair) as peer:
+            peer.send(HEALTH)
+            await peer.read()
+            (transport,) = wallet.app.callers.unidentified.values()
+            client = peer.writer.get_extra_info("socket")
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
+            cast("asyncio.Transport", peer.writer.transport).pause_reading()
+            responses = wallet.app.exporter.responses
+            while not transport.get_write_buffer_size():  # a further response would time out
+                count = responses["/healthz", 200]
+                peer.send(HEALTH)
+                while responses["/healthz", 200] == count:  # noqa: ASYNC110  # it has no event
+                    await asyncio.sleep(0)
+            if ending == "close_notify":
+                peer.writer.write(peer.forger.record(ALERT, CLOSE_NOTIFY))
+            elif ending == "half-close":
+                peer.writer.write_eof()
+            await until_no_connections(wallet)
+
+
+@pytest.mark.slow
 @on_uvloop
 async def test_unread_replies_to_key_updates_do_not_pile_up(pair: Pair) -> None:
     """Some releases of OpenSSL reply to each key update, and others only before the next data."""
