@@ -21,6 +21,7 @@ from contracts.messages.queries import RefundedQuery, RefundedResponse
 from contracts.subjects import query_all_subject, query_subject
 from proxy.problems import UNAVAILABLE, Problem
 from reader.core.projection import COLUMNS_MIN
+from tests.proxy.access.issuer import NAME, Issuer, authenticator_for
 from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.shop import (
     ANN,
@@ -113,6 +114,36 @@ async def test_only_the_payee_of_a_completed_payment_can_refund_it(wallet: HttpW
         assert response.error[:2] == (404, "original_not_found")
         for shown in await reports(wallet, payer, f"of-{original}"):
             assert (shown["code"], shown["refund_of"]) == ("original_not_found", key)
+
+
+@pytest.mark.parametrize("partition_count", [1, 4])
+async def test_a_strangers_refund_is_rejected_as_if_the_payment_did_not_exist(
+    tmp_path: Path, partition_count: int
+) -> None:
+    """Eve owns only the fee account. She tries to refund from it, and from the real payee."""
+    issuer = Issuer(tmp_path)
+    async with run_wallet(partition_count, authenticator=authenticator_for(issuer)) as wallet:
+        wallet.client.headers["Authorization"] = f"Bearer {issuer.token(sub='bank')}"
+        await fund(wallet)
+        await pay(wallet, "fees", leg(BANK, FEES, "50.00"))
+        await call(wallet, "PATCH", f"/wallet/accounts/{FEES}", {"owner": f"{NAME}#eve"})
+        eve = f"Bearer {issuer.token(sub='eve', scope='read transfer')}"
+
+        async def probe(payer: str, transaction_id: str) -> tuple[int, Any]:
+            body = leg(payer, ANN, "1.00") | {"transaction_id": transaction_id}
+            response = await call(
+                wallet, "POST", "/wallet/transfer", {**body, "refund_of": ORDER}, Authorization=eve
+            )
+            return response.status, response.body
+
+        before = [await probe(payer, "before") for payer in (FEES, SHOP)]
+        assert (await pay(wallet, "order", leg(ANN, SHOP, "12.00"))).status == 201
+        after = [await probe(payer, "after") for payer in (FEES, SHOP)]
+    assert after == before
+    assert [(status, body["code"]) for status, body in after] == [
+        (404, "original_not_found"),
+        (403, "account_not_owned"),
+    ]
 
 
 async def test_a_transaction_shows_what_is_refunded_for_each_pair(wallet: HttpWallet) -> None:
