@@ -233,7 +233,7 @@ CHECKOUT: Final = READABLE_ID | {  # the seller is a payer too
 }
 EXCHANGE: Final = READABLE_ID | {no_payer: "unknown: account_not_found"}  # it begins with a hold
 REFUND: Final = ANY_PAYMENT | {frozen: "from_account_not_open", short: "insufficient_funds"}
-PAYOUT: Final = PLAIN | {short: "0.00", limited: "0.00"}
+PAYOUT: Final = PLAIN | {short: ("0.00", None), limited: ("0.00", None)}
 
 AFTER_HOLD: Final = (no_payer, closed_payer)
 AFTER_PAYMENT: Final = (no_payer, no_payee)

@@ -286,7 +286,7 @@ def test_a_repeat_after_a_refund_moves_nothing_and_is_not_taken_for_paid(
     if prepare in ONLY_BOOK:
         assert step() == outcome
     elif prepare is payout:
-        assert step() == "0.00"
+        assert step() == ("0.00", recipe.ATTEMPTS.id("payout", f"{recipe.SELLER} {TODAY}"))
     else:
         with pytest.raises(RejectedError, match=r"was paid and refunded\. Use a new \w+ id"):
             step()
@@ -307,10 +307,13 @@ def test_a_payout_that_the_bank_sent_back_is_wired_once(wallet: RecipeWallet, sh
     wallet.fund(recipe.SELLER, 70)
     wallet.fund(recipe.BANK, 0)
     pay_out = partial(recipe.pay_out, wallet.platform, recipe.SELLER)
-    assert pay_out(TODAY) == "70.00"
+    amount, payout_id = pay_out(TODAY)
+    assert amount == "70.00"
     refund_last_payment(wallet, recipe.BANK, Decimal(share))
-    wired = Decimal(pay_out(TODAY)) + Decimal(pay_out(TODAY + DAY))
-    assert wired == wallet.balance(recipe.BANK) == 70
+    rest, repeated_id = pay_out(TODAY)
+    returned, next_id = pay_out(TODAY + DAY)
+    assert Decimal(rest) + Decimal(returned) == wallet.balance(recipe.BANK) == 70
+    assert payout_id == repeated_id != next_id
 
 
 def test_a_reservation_whose_payment_was_refunded_is_not_confirmed(wallet: RecipeWallet) -> None:

@@ -57,8 +57,7 @@ def _play(wallet: RecipeWallet, way: str) -> Story:
     sale.refund("5.00")
     bank = sale.open("assets:bank", 2, overdraft="unlimited")
     payouts = recipe("nightly_payout", BANK=bank)
-    wired = payouts.pay_out(platform, sale.seller, first_month)
-    payout_id = payouts.ATTEMPTS.id("payout", f"{sale.seller} {first_month}")
+    wired, payout_id = payouts.pay_out(platform, sale.seller, first_month)
     sale.charge_back()
     cards = recipe("chargeback", CARDS=sale.processor, SHOP=sale.cash)
     top_up_id = cards.ATTEMPTS.current(platform, sale.processor, "top-up", CHARGE_ID).id
