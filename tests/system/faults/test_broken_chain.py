@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import time
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -71,6 +72,34 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
     ours.write_bytes(sound)  # and nothing else has to be repaired
     async with AsyncWalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
         assert (await client.account(ACCOUNTS[0][1]))["balance"] == f"{TRANSFERS}.00"
+
+
+async def test_a_changed_part_whose_frames_nats_still_has_is_reported_and_stored_again(
+    stack: Stack, tmp_path: Path
+) -> None:
+    """These are the runbook's steps for a broken hash chain, without an older copy of the part."""
+    folder = DataFolder(stack.data)
+    secret = {"EWALLET_BACKUP_SECRET_FILE": str(folder.backup_secret)}
+    test_backup = partial(run, "restore", folder.backup, "--check", **secret)
+    start_afresh = partial(run, "backup", "base", "--accept-loss", "--data-dir", stack.data)
+    async with AsyncWalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
+        await pay(client, "ann", "bob")
+    (part,) = await asyncio.to_thread(await_parts, folder.backup, 1)
+    stack.stop()
+    sound = part.read_bytes()
+    change_an_amount(Archive(Folder(folder.backup)), part)
+    assert "the hash chain is broken" in test_backup().stderr
+
+    stack.start()
+    ended = start_afresh()
+    assert "needs no new base" in ended.stdout
+    assert "can be restored" not in ended.stdout
+    assert (ended.returncode, "Move the damaged part" in ended.stderr) == (os.EX_CONFIG, True)
+
+    part.rename(tmp_path / "evidence")
+    assert "can be restored" in start_afresh().stdout
+    assert "is undamaged" in test_backup().stdout
+    assert part.read_bytes() == sound
 
 
 async def pay(client: AsyncWalletClient, payer: str, payee: str) -> None:
