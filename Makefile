@@ -222,7 +222,7 @@ container: $(DEV)     ## test the default image and the systemd unit, following 
 
 e2e: $(DEV)           ## test a Compose cluster under load, while its containers are killed and replaced
 	tests/provide-program weed seaweedfs=4.18
-	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 --durations 10 tests/e2e
+	$(BIN)/pytest -m e2e -o faulthandler_timeout=3600 --durations 10 tests/e2e
 
 .PHONY: e2e-kills
 e2e-kills: $(DEV)     ## run only the test of `make e2e` that kills each service in turn
