@@ -41,6 +41,8 @@ cd "$(dirname "$0")"
 if ! [ -e engine.pid ]; then
     setsid sleep 300 >/dev/null 2>&1 &
     echo $! >engine.pid
+    # Wait for the engine, as a real script does. During an exec, its environment looks empty.
+    until grep -qx sleep /proc/$!/comm && grep -q PATH /proc/$!/environ; do :; done
 fi
 echo a line that is not to be run
 echo export DOCKER_HOST=unix://$PWD/docker.sock
