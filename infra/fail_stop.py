@@ -91,6 +91,7 @@ async def _guarded(work: Coroutine[Any, Any, _T], expected: Errors) -> _T:
         raise
 
 
+@fail_stop
 def abort_unless(expected: Errors, error: Exception) -> None:
     """Abort if `error`, or any exception in it if it is a group, is not of an `expected` kind."""
     for cause in causes(error):

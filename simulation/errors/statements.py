@@ -35,6 +35,8 @@ _SIMULATED: Final = (
 )
 """The packages whose code the simulated processes run."""
 _PROBE: Final = "_simulation_probe"
+_LAST_RESORT: Final = "infra.fail_stop._guarded"
+"""Its only call is the one that aborts a task's process. Nothing can catch an error before that."""
 
 
 @contextmanager
@@ -105,6 +107,7 @@ def _functions() -> dict[str, tuple[object, FunctionType]]:
             function = _undecorated(member)
             if function and function.__code__.co_filename == module.__file__:
                 found[f"{module.__name__}.{function.__qualname__}"] = member, function
+    del found[_LAST_RESORT]
     return found
 
 

@@ -21,6 +21,10 @@ def fail():
 async def failing():
     fail()
 
+class FailingCheck(type):
+    def __instancecheck__(cls, error):
+        fail()
+
 async def idle():
     try:
         await asyncio.sleep(60)
@@ -58,6 +62,7 @@ def run(statement: str) -> subprocess.CompletedProcess[str]:
     "statement",
     [
         "spawn(failing())",
+        "spawn(failing(), expected=FailingCheck('Expected', (Exception,), {}))",
         "tasks.create_task(failing())",
         "await failing_body()",
         "await run_until(stop, idle(), failing())",
