@@ -82,6 +82,8 @@ class Books:
         """By account and hold id."""
         self.refunds = defaultdict[IdempotencyKey, list[Transaction]](list)
         """By the key of the original, whatever their outcome."""
+        self.completed_before_restore: set[IdempotencyKey] = set()
+        """The payments that had completed in the wallet from which this one was restored."""
         self.assets: dict[str, Asset] = {}
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)

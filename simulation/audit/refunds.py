@@ -7,7 +7,7 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import Caller, CountedRefund, LinkedTransfer, Refund
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, check
-from simulation.audit.records import Transaction
+from simulation.audit.records import Transaction, Transfer
 
 
 def refundable(books: Books, key: IdempotencyKey) -> tuple[LinkedTransfer, ...]:
@@ -15,6 +15,27 @@ def refundable(books: Books, key: IdempotencyKey) -> tuple[LinkedTransfer, ...]:
     payment = books.transfers.get(key) or books.transactions.get(key)
     if payment is None or payment.ending is None or payment.ending.reason is not None:
         return ()
+    return _transfers_unless_refund(payment)
+
+
+def _citable(books: Books, key: IdempotencyKey) -> tuple[LinkedTransfer, ...]:
+    """Return the transfers of a payment that a journaled refund may cite, or none.
+
+    A refund follows its original's credit in the payee's journal, but the original's outcome is in
+    the payer's journal, whose clock may be ahead. A restore to a point in time can therefore keep
+    the refund without that outcome. The restored wallet then completes the original again.
+    """
+    if key in books.completed_before_restore:
+        transfer = books.transfers.get(key)
+        if transfer is not None and transfer.payee == "credited":
+            return _transfers_unless_refund(transfer)
+        transaction = books.transactions.get(key)
+        if transaction is not None and transaction.is_committed:
+            return _transfers_unless_refund(transaction)
+    return refundable(books, key)
+
+
+def _transfers_unless_refund(payment: Transfer | Transaction) -> tuple[LinkedTransfer, ...]:
     if isinstance(payment, Transaction):
         return () if payment.original else payment.command.transfers
     return (LinkedTransfer(*payment.content[:4]),)
@@ -61,7 +82,7 @@ def refund_faults(books: Books, refund: Transaction, index: int) -> Iterator[Rej
     key = terms.from_account_id, terms.transaction_id
     check(may_refund(books, refund.command.caller, key), "a payee may turn credit into cash")
     pair = transfer.from_account_id, transfer.to_account_id
-    paid_minor = min(sum_minor(refundable(books, key), *pair[::-1]), AMOUNT_MINOR_MAX)
+    paid_minor = min(sum_minor(_citable(books, key), *pair[::-1]), AMOUNT_MINOR_MAX)
     check(terms.paid_minor[index] == paid_minor, f"the original paid {paid_minor}")
     committed = (each for each in books.refunds[key] if each.is_committed)
     if refunded_minor([refund, *committed], *pair) > paid_minor:
@@ -75,7 +96,7 @@ def exempted_minor(
     assert refund.original is not None
     if not isinstance(refund.command.terms, CountedRefund):
         return refund.net_debit_minor(payer_id)
-    paid = refundable(books, refund.original)
+    paid = _citable(books, refund.original)
     passed_on_minor = sum(each.amount_minor for each in paid if each.from_account_id == payer_id)
     earlier = {*rivals, *(each for each in books.refunds[refund.original] if each.is_committed)}
     total_minor = 0
@@ -93,7 +114,7 @@ def restored_minor(books: Books, transaction: Transaction, payee_id: str) -> int
     credits_minor = transaction.credits_minor(payee_id)
     if not isinstance(transaction.command.terms, CountedRefund):
         return credits_minor
-    paid = refundable(books, transaction.original)
+    paid = _citable(books, transaction.original)
     received_minor = sum(each.amount_minor for each in paid if each.to_account_id == payee_id)
     return max(credits_minor - received_minor, 0)
 
@@ -109,7 +130,7 @@ def check_bounds(books: Books, refund: Transaction, partition: int) -> None:
     for transfer in refund.command.transfers:
         pair = transfer.from_account_id, transfer.to_account_id
         if pair[0] in refund.shares[partition].account_ids:
-            paid_minor = sum_minor(refundable(books, refund.original), *pair[::-1])
+            paid_minor = sum_minor(_citable(books, refund.original), *pair[::-1])
             total_minor = refunded_minor({refund, *rivals}, *pair)
             check(total_minor <= paid_minor, f"refunds may return {total_minor} of {paid_minor}")
             if books.accounts[pair[0]].settings.limits.spending:

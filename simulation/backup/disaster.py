@@ -21,6 +21,7 @@ from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import Books, check
+from simulation.audit.refunds import refundable
 from simulation.backup.promises import Promises
 from simulation.backup.restore import restore
 from simulation.cases import RESTORED, RESTORED_IN_FLIGHT, RESTORED_TO_TIME
@@ -102,6 +103,8 @@ class Disaster:
 
     def _audit_until(self, cut: Cut, until_ms: int | None) -> None:
         """Show the new auditor the commands, and the frames that the restore should keep."""
+        originals = (key for key in self._recorded.refunds if refundable(self._recorded, key))
+        self._auditor.books.completed_before_restore.update(originals)
         ends = {journal_stream(n): each.stream_sequence for n, each in cut.journals.items()}
         for appended in self._messages:
             message = appended.message
