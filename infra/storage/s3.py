@@ -273,7 +273,11 @@ def _request(
             raise
         # Never chain or quote the error: a response may repeat the request's session token.
         if may_exist and isinstance(error, AlreadyExistsError):
-            raise FileExistsError(f"{path} exists already") from None
+            # obstore raises this for 409 too, by which S3 reports a concurrent request for the same
+            # key. That request may fail as well, so only the object itself proves anything.
+            is_conflict = "status code: 409" in str(error)
+            if not is_conflict or path.exists():
+                raise FileExistsError(f"{path} exists already") from None
         if may_be_missing and "<Code>NoSuchKey</Code>" in str(error):
             raise FileNotFoundError(f"{path} does not exist") from None
         if may_exist and re.search("status code: 501|<Code>NotImplemented<", str(error)):

@@ -13,7 +13,7 @@ import pytest
 from infra.backup.archive import Archive
 from infra.backup.locations import Bucket, Folder, Location
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
-from infra.storage.s3 import S3Path
+from infra.storage.s3 import S3Error, S3Path
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import read
 from tests.s3.relay import Reply, error, relay
@@ -283,6 +283,22 @@ def test_a_bucket_without_conditional_writes_is_named(
         archive.location.probe()
 
 
+@pytest.mark.parametrize("code", ["ConditionalRequestConflict", "OperationAborted"])
+def test_a_conflicting_write_counts_as_stored_only_if_the_object_exists(
+    archive: Archive, s3: Seaweed, set_aws: SetAws, code: str
+) -> None:
+    location = archive.location
+    location.create("cuts/1", b"first")
+    with relay(s3, lambda request: error(409, code) if request == "put" else None) as endpoint:
+        set_aws(AWS_ENDPOINT_URL=endpoint)
+        with pytest.raises(ArchiveUnavailableError, match=code):
+            store(archive, slice(1))
+        with pytest.raises(S3Error, match=code):
+            location.create("cuts/2", b"second")
+        with pytest.raises(FileExistsError):
+            location.create("cuts/1", b"second")
+
+
 def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(
     archive: Archive, s3: Seaweed, set_aws: SetAws
 ) -> None:
@@ -297,7 +313,7 @@ def test_a_process_exits_while_its_bucket_hangs(s3: Seaweed, set_aws: SetAws) ->
     program = """
 import asyncio
 from infra.backup.archive import in_archive_thread
-from infra.storage.s3 import S3Path
+from infra.storage.s3 import S3Error, S3Path
 
 async def main():
     listing = asyncio.create_task(in_archive_thread(S3Path("one", "").names))
