@@ -76,9 +76,12 @@ def is_mount_point(path: Path) -> bool:
 def ensure_folder(folder: Path, mode: int = 0o777, *, parents: bool = True) -> None:
     """Create a folder unless it exists. The `mode` applies only to the folder itself.
 
-    Raise NotADirectoryError if a file is in the way, and never FileExistsError, by which a backup's
-    location says that an object is stored already. `Path.mkdir(exist_ok=True)` raises that error if
-    the folder exists but its stat(2) fails.
+    Raise NotADirectoryError if a file is in the way. Unlike `checked_file.make_folder`, this
+    doesn't fsync, so a new folder may not survive a power cut.
+
+    This replaces `Path.mkdir(exist_ok=True)`, which can raise FileExistsError if the folder exists
+    but its stat(2) fails. From a backup's location, that error means "this object is stored
+    already", so the caller would go on without the object.
     """
     if is_folder(folder):
         return
@@ -87,7 +90,7 @@ def ensure_folder(folder: Path, mode: int = 0o777, *, parents: bool = True) -> N
     try:
         folder.mkdir(mode)
     except FileExistsError:
-        if not is_folder(folder):  # otherwise another process was faster
+        if not is_folder(folder):  # if it is a folder, another process has just created it
             raise NotADirectoryError(
                 errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(folder)
             ) from None

@@ -208,7 +208,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def close(self) -> None:
         """Send close_notify, and close the socket once its write buffer is empty.
 
-        As without TLS, the handler must abort a connection whose client never reads that buffer.
+        If the client stops reading, the buffer never empties. The handler must then call `abort`,
+        as it must without TLS.
         """
         if self.is_closing():
             return

@@ -83,7 +83,7 @@ class Books:
         self.refunds = defaultdict[IdempotencyKey, list[Transaction]](list)
         """By the key of the original, whatever their outcome."""
         self.completed_before_restore: set[IdempotencyKey] = set()
-        """The payments that had completed in the wallet from which this one was restored."""
+        """The originals of refunds, if they had completed in the wallet before its restore."""
         self.assets: dict[str, Asset] = {}
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)

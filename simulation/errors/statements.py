@@ -36,7 +36,8 @@ _SIMULATED: Final = (
 """The packages whose code the simulated processes run."""
 _PROBE: Final = "_simulation_probe"
 _LAST_RESORT: Final = "infra.fail_stop._guarded"
-"""Its only call is the one that aborts a task's process. Nothing can catch an error before that."""
+"""The function that aborts after a task's error. It gets no probe, because no code could catch an
+error that is injected just before the abort."""
 
 
 @contextmanager

@@ -146,8 +146,8 @@ def test_with_only_a_port_it_requires_a_key_runs_without_root_and_stops_cleanly(
     machine.run(f"docker exec --env PORT=9001 wallet {health_check}", status=1)
     (writer,) = re.findall(r"(?m)^writer +process (\d+)", machine.log())
     machine.run(f"docker exec wallet sh -c 'kill -STOP {writer}'")
-    # The first check may share a collection of statuses to which the writer has already responded.
-    # That collection ends with the check, so the second check must notice the stopped writer.
+    # The first check may share a status request to which the writer responded before it stopped.
+    # That request is over when the check returns, so the second check must notice the stop.
     machine.run(f"docker exec wallet {health_check} || true")
     assert "not_ready" in machine.run(f"docker exec wallet {health_check}", status=1)
     machine.run(f"docker exec wallet sh -c 'kill -CONT {writer}'")

@@ -141,7 +141,7 @@ async def test_json_batches_share_the_budget(proxy: Proxy, largest: bytes, path:
 async def test_the_waits_for_a_slot_and_for_memory_have_a_limit_each(
     proxy: Proxy, largest: bytes
 ) -> None:
-    """Stalled bodies hold the customers' slots for 10 s, and a pending batch all their memory."""
+    """Stalled bodies hold the customers' slots for 10 s. Then Eve's batch holds their memory."""
     loop = asyncio.get_running_loop()
     tokens = [proxy.issuer.token(sub=f"trudy-{number}", scope="transfer") for number in range(12)]
     stalled = [proxy.begin(token, 999) for token in tokens]

@@ -138,8 +138,10 @@ async def test_a_download_that_breaks_off_is_an_error(live: LiveWallet) -> None:
 
 
 @pytest.mark.parametrize("cause", ["expired", "revoked"])
-async def test_a_download_ends_with_its_key(monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
-    """Otherwise a slow reader of a long statement could keep the connection for days."""
+async def test_a_download_breaks_off_once_its_key_is_no_longer_valid(
+    monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    """Otherwise a client that reads a long statement slowly could keep its connection for days."""
     expires_at = int(time.time()) + 3_600
     key, stored = key_for("bank", *Scope, expires_at=expires_at)
     authenticator = Authenticator()
