@@ -5,11 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
 
-BACKEND_SEND_BYTES_MAX: Final = 64 * 1_024 * 1_024
+SEND_BYTES_MAX: Final = 64 * 1_024 * 1_024
 """About a hundred of the largest pages. A response takes twice its size while it is sent."""
-
-SEND_BYTES_MAX: Final = BACKEND_SEND_BYTES_MAX // 4
-"""For all clients but backends. It has room for the responses to two of the largest batches."""
 
 RECEIVE_BYTES_MAX: Final = 32 * 1_024 * 1_024
 """A header takes up to three times its size once it is parsed."""
