@@ -102,7 +102,8 @@ export interface paths {
          * Download an account's statement as CSV, oldest entry first
          * @description The first line after the header has the `kind` `opening_balance`, and the last one
          *     `closing_balance`. Dates and times are in UTC, and both ends of the range are included. If the
-         *     wallet fails during the download, it closes the connection before the last line.
+         *     wallet fails during the download, or your key or token expires or is revoked, the wallet closes
+         *     the connection before the last line.
          */
         get: operations["download_statement"];
         put?: never;
