@@ -22,7 +22,7 @@ CANDIDATE: Final = re.compile(
 )
 NAMESAKES: Final = {
     "infra/backup/locations.py": ["entry.is_dir", "entry.is_dir"],  # os.DirEntry
-    "infra/storage/s3.py": ["(self / 'probe').exists", "self.exists"],  # S3Path
+    "infra/storage/s3.py": ["(self / 'probe').exists", "path.exists", "self.exists"],  # S3Path
     "infra/storage/s3_listing.py": ["(folder / SENTINEL).exists"],
     "ewallet/cli/operator/backup.py": ["path.exists"],
 }
