@@ -1,9 +1,10 @@
 """Large headers and unread responses take a bounded amount of a proxy's memory."""
 
 import asyncio
+import json
 import socket
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -97,8 +98,25 @@ async def test_bodies_and_earlier_requests_evict_nobody(open_wallet: Any) -> Non
     assert status_line == b"HTTP/1.1 200 OK\r\n"
 
 
-LARGE = {"send": head("GET /openapi.json", {}), "receive": HEAD + PADDING * 2 + b"\r\n"}
-"""By direction, a request that keeps bytes in a backlog: its unread response, or its headers."""
+def large_request(direction: str, token: str) -> bytes:
+    """Return a valid request that keeps bytes in a backlog: its unread response, or its headers."""
+    headers = {"Authorization": f"Bearer {token}"}
+    if direction == "receive":
+        padding = {"X-Padding-1": "x" * 10_000, "X-Padding-2": "x" * 10_000}
+        return head("GET /wallet/accounts/none", headers | padding)
+    transfer = {"from_account_id": "a", "to_account_id": "b", "amount": "1", "currency": "USD"}
+    body = json.dumps([transfer | {"transaction_id": f"t{number}"} for number in range(1_000)])
+    headers |= {"Content-Type": "application/json", "Content-Length": str(len(body))}
+    return head("POST /wallet/transfers", headers) + body.encode()
+
+
+WITHOUT_CREDENTIALS = {
+    "public page": ("send", head("GET /openapi.json", {})),
+    "health check": ("receive", HEAD + PADDING * 2 + b"\r\n"),
+    "rejected": ("receive", HEAD.replace(b"healthz", b"wallet/accounts") + PADDING * 2 + b"\r\n"),
+}
+"""The direction of a backlog, and a stranger's request that keeps bytes in that backlog."""
+DIRECTIONS = ("send", "receive")
 
 
 @asynccontextmanager
@@ -113,13 +131,19 @@ async def stalled_client(wallet: HttpWallet, token: str, request: bytes) -> Asyn
         writer.write(head("GET /wallet/accounts/none", {"Authorization": f"Bearer {token}"}))
         await reader.readuntil(b"}")
         writer.write(request)
-        await reader.readuntil(b"200 OK\r\n")
+        await reader.readuntil(b"HTTP/1.1 ")
         yield
     finally:
         writer.transport.abort()
 
 
-@pytest.mark.parametrize("direction", LARGE)
+def stalled_caller(
+    wallet: HttpWallet, token: str, direction: str
+) -> AbstractAsyncContextManager[None]:
+    return stalled_client(wallet, token, large_request(direction, token))
+
+
+@pytest.mark.parametrize("direction", DIRECTIONS)
 async def test_customers_evict_each_other_but_never_a_backend(
     tmp_path: Path, direction: str
 ) -> None:
@@ -128,24 +152,43 @@ async def test_customers_evict_each_other_but_never_a_backend(
     async with (
         guarded_wallet(authenticator_for(issuer), **limits) as wallet,
         asyncio.timeout(DEADLINE_S),
-        stalled_client(wallet, issuer.token(sub="payroll"), LARGE[direction]),
-        stalled_client(wallet, issuer.token(sub="eve", scope="read"), LARGE[direction]),
-        stalled_client(wallet, issuer.token(sub="mallory", scope="read"), LARGE[direction]),
+        stalled_caller(wallet, issuer.token(sub="payroll"), direction),
+        stalled_caller(wallet, issuer.token(sub="eve", scope="read transfer"), direction),
+        stalled_caller(wallet, issuer.token(sub="mallory", scope="read transfer"), direction),
     ):
         assert connections_of(wallet, "payroll", "eve", "mallory") == [1, 0, 1]
 
 
-@pytest.mark.parametrize("direction", LARGE)
+@pytest.mark.parametrize("direction", DIRECTIONS)
 async def test_the_backlogs_of_backends_are_bounded_too(tmp_path: Path, direction: str) -> None:
     issuer = Issuer(tmp_path)
     limits = {f"backend_{direction}_backlog": Backlog(1), "send_timeout_s": 2 * DEADLINE_S}
     async with (
         guarded_wallet(authenticator_for(issuer), **limits) as wallet,
         asyncio.timeout(DEADLINE_S),
-        stalled_client(wallet, issuer.token(sub="payroll"), LARGE[direction]),
-        stalled_client(wallet, issuer.token(sub="billing"), LARGE[direction]),
+        stalled_caller(wallet, issuer.token(sub="payroll"), direction),
+        stalled_caller(wallet, issuer.token(sub="billing"), direction),
     ):
         assert connections_of(wallet, "payroll", "billing") == [0, 1]
+
+
+@pytest.mark.parametrize("kind", WITHOUT_CREDENTIALS)
+async def test_a_stranger_on_a_reused_connection_takes_none_of_the_backends_memory(
+    tmp_path: Path, kind: str
+) -> None:
+    """As behind a load balancer, the stranger's request follows a backend's on one connection."""
+    issuer = Issuer(tmp_path)
+    direction, request = WITHOUT_CREDENTIALS[kind]
+    limits = {f"{direction}_backlog": Backlog(1), "send_timeout_s": 2 * DEADLINE_S}
+    async with (
+        guarded_wallet(authenticator_for(issuer), **limits) as wallet,
+        asyncio.timeout(DEADLINE_S),
+        stalled_caller(wallet, issuer.token(sub="payroll"), direction),
+        stalled_client(wallet, issuer.token(sub="billing"), request),
+        stalled_client(wallet, issuer.token(sub="shop"), request),
+    ):
+        # The second stranger has evicted the first, so both count in the strangers' backlog.
+        assert connections_of(wallet, "payroll", "billing", "shop") == [1, 0, 1]
 
 
 def connections_of(wallet: HttpWallet, *subjects: str) -> list[int]:
