@@ -13,10 +13,15 @@ import pytest
 
 from bench.loads.floods import head
 from contracts.limits import COALESCED_BYTES_MAX
+from proxy.access.authentication import Authenticator
+from proxy.access.identity import Scope
+from proxy.access.keys import change_keys
 from proxy.http.backlog import Backlog
-from tests.proxy.access.issuer import NAME, Issuer, authenticator_for, guarded_wallet
+from proxy.problems import Problem
+from simulation.broker.broker import MemoryServer
+from tests.proxy.access.issuer import NAME, Issuer, authenticator_for, guarded_wallet, key_for
 from tests.proxy.conftest import HttpWallet
-from tests.proxy.world import DEADLINE_S
+from tests.proxy.world import DEADLINE_S, running
 
 
 class Socket(asyncio.Transport):
@@ -189,6 +194,39 @@ async def test_a_stranger_on_a_reused_connection_takes_none_of_the_backends_memo
     ):
         # The second stranger has evicted the first, so both count in the strangers' backlog.
         assert connections_of(wallet, "payroll", "billing", "shop") == [1, 0, 1]
+
+
+async def test_a_stranger_counts_as_one_while_an_unknown_key_is_being_checked() -> None:
+    """A request with an unknown API key waits, with its headers, until the keys are reloaded."""
+    key, stored = key_for("payroll", Scope.READ)
+    unknown_key, _ = key_for("nobody", Scope.READ)
+    authenticator = Authenticator(refresh_s=DEADLINE_S)
+    broker = MemoryServer(lambda: 1).connect()
+    await broker.ensure_streams(1)
+    await change_keys(broker, lambda _: [stored])
+    reloaded = asyncio.Event()
+    async with asyncio.timeout(DEADLINE_S), running(authenticator.run(broker, reloaded.set)):
+        while not reloaded.is_set():
+            await asyncio.sleep(0)
+            with suppress(Problem):  # an unknown key asks for a reload
+                await authenticator.authenticate(unknown_key)
+    # No further reload happens, so each check of an unknown key outlasts the test.
+
+    async with (
+        guarded_wallet(authenticator, receive_backlog=Backlog(1)) as wallet,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        clients = [await asyncio.open_connection(wallet.host, wallet.port) for _ in range(2)]
+        for reader, writer in clients:
+            writer.write(head("GET /wallet/accounts/none", {"Authorization": f"Bearer {key}"}))
+            await reader.readuntil(b"}")
+            writer.write(large_request("receive", unknown_key))
+        ends = [asyncio.create_task(reader.read()) for reader, _ in clients]
+        evicted, waiting = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        for _, writer in clients:
+            writer.transport.abort()
+        await asyncio.gather(*ends, return_exceptions=True)
+    assert (len(evicted), len(waiting)) == (1, 1)
 
 
 def connections_of(wallet: HttpWallet, *subjects: str) -> list[int]:
