@@ -72,12 +72,10 @@ AVAILABILITY: Final = {
     "cut-link": _FAILOVER,
     "cut-route": _FAILOVER,
     "cut-both-routes": _FAILOVER,
-    # The wallet can't mask these two, but it must serve during a part of the 30 s.
+    # The wallet can't mask these three, but it must serve during a part of the 30 s.
     "slow-disk": 22,  # cost 7 to 13
     "packet-loss": 22,  # cost 6 to 11
-    # A starved server may stay the leader throughout, and every second of the fault is then bad.
-    # The wallet must recover promptly once the server has its CPU back.
-    "starve-nats": FAULT_S + 5,  # cost 9 to 32; 2.5 cost 30 in five trials of five on fast cores
+    "starve-nats": 28,  # cost 11 to 23
     # Nothing can commit during these two, and an election may follow.
     "cut-all-links": FAULT_S + _FAILOVER,  # cost 38 to 41
     "stall-all-disks": FAULT_S + _FAILOVER,  # cost 31 to 33
