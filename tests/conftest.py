@@ -7,6 +7,7 @@ import warnings
 from collections import Counter
 from collections.abc import Callable, Generator
 from typing import Final
+from weakref import WeakSet
 
 import pytest
 from hypothesis import settings
@@ -36,6 +37,9 @@ _VIRTUAL_S_MAX = 1e5
 _IS_VIRTUAL: Final = pytest.StashKey[bool]()
 """Whether the current test runs in virtual time."""
 
+_loops: Final = WeakSet[asyncio.AbstractEventLoop]()
+"""The tests' event loops that still log unhandled exceptions."""
+
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -54,9 +58,24 @@ def pytest_asyncio_loop_factories(
 
     def new_loop() -> asyncio.AbstractEventLoop:
         is_virtual = config.stash[_IS_VIRTUAL]
-        return VirtualLoop(_VIRTUAL_S_MAX) if is_virtual else SteadyLoop()
+        loop = VirtualLoop(_VIRTUAL_S_MAX) if is_virtual else SteadyLoop()
+        _loops.add(loop)
+        return loop
 
     return {"as marked": new_loop}
+
+
+def pytest_runtest_logfinish() -> None:
+    """After a test and its teardown, stop its closed loops from logging during later tests.
+
+    A task that aborts its service keeps an unread exception, which asyncio logs when the garbage
+    collector frees the task. That can happen inside a later test's `ast.parse`. Formatting the
+    traceback calls `ast.parse` too, and on Python 3.11.7 the outer call then raises `SystemError`.
+    """
+    for loop in list(_loops):
+        if loop.is_closed():
+            loop.set_exception_handler(lambda _loop, _context: None)
+            _loops.remove(loop)
 
 
 @pytest.hookimpl(wrapper=True)
