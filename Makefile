@@ -108,7 +108,11 @@ $(PYC): $(DEV)
 SLOW   = slow or faults
 # Each worker takes seconds to collect all modules, and only a few have tests marked `elections`.
 ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
-PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
+PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist $(SCHEDULER) --durations 10
+# Slow tests that share a wallet must run in one worker. No quick test does, so there each worker
+# takes a long run of consecutive tests, and a module's fixtures are usually built only once.
+SCHEDULER = loadgroup
+test: SCHEDULER = worksteal
 
 test: $(PYC)          ## run the quick tests, in three to five minutes on two cores
 	$(PYTEST) --numprocesses $$(($(CORES) + 1)) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
