@@ -21,12 +21,12 @@ from proxy.http.cors import is_preflight, preflight_response
 from proxy.problems import (
     HOST_NOT_ALLOWED,
     INVALID_REQUEST,
-    LOCAL_USER_ONLY,
     MALFORMED_HTTP,
     METHOD_NOT_ALLOWED,
     NOT_FOUND,
     FieldProblem,
     Problem,
+    local_user_only,
 )
 from proxy.requests.parameters import Pairs, split_query
 from proxy.requests.validation import Values, validate
@@ -127,7 +127,7 @@ class Routes:
         if app.local_user is not None:
             is_stranger = is_forwarded(request) or not connection.is_from(app.local_user)
             if is_stranger and request.raw_path.partition("?")[0] not in _FOR_ANY_USER:
-                raise Problem(LOCAL_USER_ONLY)
+                raise local_user_only(is_forwarded=is_forwarded(request))
         methods, pairs = self._find(request)
         if request.method not in methods:
             raise Problem(METHOD_NOT_ALLOWED, headers=[("Allow", ", ".join(sorted(methods)))])

@@ -78,6 +78,7 @@ async def test_another_user_gets_only_health_checks_and_metrics(wallet):
     response = await strangers_response(wallet, PAYMENT)
     assert response.startswith(b"HTTP/1.1 403")
     assert b"local_user_only" in response
+    assert b"serves only its own user and root." in response
     assert await balance(wallet) == "0.00"
     statuses = {"/healthz": 200, "/readyz": 200, "/metrics": 200, "/wallet/accounts/ann": 403}
     for path, status in statuses.items():
@@ -88,7 +89,9 @@ async def test_another_user_gets_only_health_checks_and_metrics(wallet):
 @pytest.mark.parametrize("header", ["Forwarded", "x-forwarded-for", "X-Real-IP", "Via"])
 async def test_a_forwarded_request_is_rejected_even_from_the_own_user(wallet, header):
     forwarded = PAYMENT.replace(b"Host:", f"{header}: 192.0.2.7\r\nHost:".encode())
-    assert (await wallet.exchange(forwarded)).startswith(b"HTTP/1.1 403")
+    response = await wallet.exchange(forwarded)
+    assert response.startswith(b"HTTP/1.1 403")
+    assert b"serves no forwarded request." in response
     assert await balance(wallet) == "0.00"
     assert (await wallet.client.get("/readyz", headers={header: "192.0.2.7"})).status == 200
 
