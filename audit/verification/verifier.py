@@ -186,8 +186,8 @@ def _check_beginning(
     if named and named.content_hash and not any(map(named.matches, replayed_bases)):
         raise FatalError(
             "The checkpoint can be neither proved nor disproved: it begins at the base of"
-            f" {format_timestamp(named.at_ms)}, whose files this whole history lacks, so the two"
-            " can't be compared. Verify the wallet or the location that has that base."
+            f" {format_timestamp(named.at_ms)}, whose files this history lacks. Verify the wallet"
+            " or the location that has that base."
         )
     return None
 

@@ -48,8 +48,8 @@ class PaymentsInFlightError(FatalError):
     def __init__(self, count: int) -> None:
         super().__init__(
             f"The wallet was stopped with payments in flight ({count}), so nothing was changed."
-            " Start it without sending it payments, and wait until `ewallet status` shows no"
-            " unfinished transfers, which takes seconds. Then stop it and split it again."
+            " Run it without clients for a few seconds, until `ewallet status` shows no unfinished"
+            " transfers. Then stop it and split it again."
         )
 
 

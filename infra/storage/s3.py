@@ -64,9 +64,9 @@ _REJECTS_CONDITIONS: Final = (
     " store, or use one that supports conditional writes"
 )
 _IGNORES_CONDITIONS: Final = (
-    "it ignores If-None-Match on uploads, as Garage and Google Cloud Storage do, so two processes"
-    " could overwrite each other's files and ruin the backup. Name a folder or another store in"
-    " EWALLET_BACKUP, and copy an existing backup there"
+    "it ignores If-None-Match on uploads, so two processes could overwrite each other's files and"
+    " ruin the backup. Name a folder or another store in EWALLET_BACKUP, and copy an existing"
+    " backup there"
 )
 
 

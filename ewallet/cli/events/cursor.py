@@ -170,8 +170,8 @@ def _claim(path: Path, receiver_url: str | None, types: Collection[str]) -> None
     if stored != own[: len(stored)]:
         raise UnrecoverableExit(
             f"The cursor in {path.absolute()} belongs to {' '.join(stored)}, so {' '.join(own)}"
-            " would skip events. Give each consumer its own --cursor-file. If this is the same one,"
-            " as after a change of its URL or --type, run this once:"
+            " would skip events. Give each consumer its own --cursor-file. If this is the same one"
+            " with a new URL or --type, run this once:"
             f" {_command('confirm', path, receiver_url)}"
         )
     if stored != own:

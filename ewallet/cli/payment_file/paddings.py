@@ -52,13 +52,30 @@ async def repadded_line(client: AsyncWalletClient, file: PaymentFile) -> str | N
     for key, (number, earlier_key) in suspects.items():
         if key not in decided:
             return (
-                f"{file.unit.capitalize()} {number} has the id {key[1]} and the payer {key[0]}, but"
-                f" this payment was already sent with the id {earlier_key[1]} and the payer"
-                f" {earlier_key[0]}. A spreadsheet or pandas has probably changed the leading"
-                " zeros, so the file could pay twice. Restore the original ids. If these are"
-                " different payments, use --allow-similar-ids."
+                f"{file.unit.capitalize()} {number} has {_differing_ids(key, earlier_key)}, but"
+                f" this payment was already sent with {_differing_ids(earlier_key, key)}. A tool"
+                " has probably changed the leading zeros, so the file could pay twice. Restore the"
+                " original ids. If these are different payments, use --allow-similar-ids."
             )
     return None
+
+
+def _differing_ids(key: IdempotencyKey, other: IdempotencyKey) -> str:
+    """Name the parts of `key` that differ from `other`, for a message.
+
+    >>> _differing_ids(("firm", "7"), ("firm", "007"))
+    'the id 7'
+    >>> _differing_ids(("42", "7"), ("042", "007"))
+    'the id 7 and the payer 42'
+    """
+    payer_id, transaction_id = key
+    other_payer_id, other_transaction_id = other
+    parts = []
+    if transaction_id != other_transaction_id:
+        parts.append(f"the id {transaction_id}")
+    if payer_id != other_payer_id:
+        parts.append(f"the payer {payer_id}")
+    return " and ".join(parts)
 
 
 def _numeric_lines(file: PaymentFile) -> Iterator[tuple[int, IdempotencyKey, str]]:
