@@ -57,13 +57,16 @@ class Outboxes:
     def check(self) -> None:
         """Raise FatalError unless every outbox has settled ≤ received ≤ sent."""
         for pair in sorted({*self._received, *self._settled}):
-            if not self._settled[pair] <= self._received[pair] <= self._sent[pair]:
-                sender, receiver = map(partition_title, pair)
-                raise FatalError(
-                    f"The journals contradict each other. {sender} sent {self._sent[pair]}"
-                    f" transfers to {receiver} and settled {self._settled[pair]}, but"
-                    f" {self._received[pair]} were received. One of them lost stored frames, or a"
-                    " NATS server that is cut off responded with stale state. No backup was made."
-                    " Check the servers and retry; if the error persists, stop the wallet and keep"
-                    " a copy of its data."
-                )
+            settled = self._settled[pair]
+            received = self._received[pair]
+            sent = self._sent[pair]
+            if settled <= received <= sent:
+                continue
+            sender, receiver = map(partition_title, pair)
+            claim = f"sent {sent}" if received > sent else f"settled {settled}"
+            raise FatalError(
+                f"The journals contradict each other, so no backup was made. {sender} {claim}"
+                f" transfers to {receiver}, but {received} were received. Check the NATS servers,"
+                ' and retry. If this persists, stop the wallet, and see "Repair a journal" in'
+                " docs/operate/runbook.md."
+            )

@@ -311,9 +311,9 @@ class JournalReader:
         if end < self._stored_end:
             raise FatalError(
                 f"{partition_title(self.partition)} reached stream sequence {self._stored_end}, and"
-                f" a moment later only {end}. It lost stored frames, or a NATS server that is cut"
-                " off responded with stale state. Check the servers and retry; if the error"
-                " persists, stop the wallet and keep a copy of its data."
+                f" a moment later only {end}. Check the NATS servers, and retry. If this persists,"
+                ' frames are lost: stop the wallet, and see "Repair a journal" in'
+                " docs/operate/runbook.md."
             )
         self._end = max(self._end, end)
         self._stored_end = end
@@ -501,7 +501,7 @@ def _damaged(partition: int, error: BrokenChainError) -> DamagedHistoryError:
 
 def _unsettled_error(partition: int) -> FatalError:
     return FatalError(
-        f"{partition_title(partition)} has been dating its events before those of another partition"
-        f" for {_SETTLE_S_MAX:g} s, so there is no consistent cut. Check the writers' clocks with"
-        " `ewallet status`, or run the command again while no client sends transfers."
+        f"{partition_title(partition)} has been dating its events before another partition's for"
+        f" {_SETTLE_S_MAX:g} s, so there is no consistent cut. Check the writers' clocks with"
+        " `ewallet status`, or retry while no client sends transfers."
     )

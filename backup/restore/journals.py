@@ -94,11 +94,9 @@ def timelines_to_supersede(
             return superseded_by_split(location, split_parent)
     if owners and not may_supersede:
         raise FatalError(
-            f"The new wallet would take over {location}, and the wallet that is backed up there"
-            " would stop for good, even if it has payments that its backup lacks. Nothing was"
-            " changed. To replace that wallet, make sure that it has stopped, and add --supersede."
-            " To rehearse, unset EWALLET_BACKUP, or in a cluster name an empty location: the new"
-            " wallet then gets a copy of the past, and the old one keeps running."
+            f"The new wallet would stop the wallet of {location} for good, even if that one has"
+            " payments that its backup lacks. Nothing was changed. To replace that wallet, stop it,"
+            ' and add --supersede. To rehearse, see "Restore" in docs/operate/backup.md.'
         )
     return timelines(location)
 

@@ -155,8 +155,8 @@ async def draft_base(  # noqa: PLR0917
 def _no_snapshot_error(partition: int) -> FatalError:
     return FatalError(
         f"{partition_title(partition)} has no authentic snapshot after the lost part, so no wallet"
-        " can start from this backup. Nothing was changed. Find that part in a copy or an earlier"
-        " version. If the old wallet still has its data, start it, and run `ewallet backup base`."
+        " can start from this backup. Nothing was changed. Find that part in a copy, or see"
+        ' "If the restore stops" in docs/operate/backup.md.'
     )
 
 

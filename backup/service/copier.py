@@ -44,9 +44,8 @@ from infra.storage.checked_file import CorruptFileError
 _log = logging.getLogger(__name__)
 
 DIVERGED: Final = (
-    "If this persists, either NATS has lost events, or a copy of this wallet writes to the same"
-    " location. Each side may then have payments that the other lacks, so delete neither: run"
-    " `ewallet backup export`, and compare that file with the backup before you restore one."
+    "If this persists, NATS and the backup may each have payments that the other lacks, so delete"
+    ' neither. See "Two wallets share a location" in docs/operate/runbook.md.'
 )
 
 COPY_ERRORS: Final = (BrokerError, CorruptFileError, OSError, FatalError)

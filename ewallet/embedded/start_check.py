@@ -23,8 +23,8 @@ _LOG = logging.getLogger("ewallet")
 _RETRY_S: Final = 1.0
 _WAITING: Final = (
     "Payments wait until the backup can be read, because this data folder may be an old copy. Mount"
-    " or reach the backup's location. If it is lost, create an empty one in its place. If you know"
-    " that no other copy of this wallet has run, start again with `ewallet up --skip-backup-check`."
+    " or reach the backup's location. If you can't, see"
+    " \"If the backup's disk isn't mounted\" in docs/operate/backup.md."
 )
 
 

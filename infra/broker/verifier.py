@@ -45,7 +45,7 @@ class BrokenChainError(FatalBrokerError):
             f"{partition_title(partition)}: the hash chain of the journal"
             f" {journal_stream(partition)} is broken at sequence {sequence}: {evidence}."
             " Stop the wallet and keep a copy of its data."
-            " Then restore the damaged file from a copy, or the newest backup into a new folder."
+            ' Then see "Repair a journal" in docs/operate/runbook.md.'
         )
 
 

@@ -109,11 +109,8 @@ def left_behind_message(location: Location) -> str:
     """Return what to tell the operator of a wallet that its backup has left behind."""
     return (
         f"This wallet is not backed up, because the backup in {location} has gone on without it."
-        " Its disk may be a clone, or have returned to an earlier snapshot. Either side may have"
-        " payments that the other lacks, so delete neither. To go on from the backup, stop every"
-        f" copy of the wallet, and run `ewallet restore {location} --supersede` with a new data"
-        " folder. To keep this data instead, start it with an empty location in EWALLET_BACKUP, and"
-        " run `ewallet backup base`. Never let clients use both."
+        " Either side may have payments that the other lacks, so delete neither. Never let clients"
+        ' use both. See "Two wallets share a location" in docs/operate/runbook.md.'
     )
 
 

@@ -81,9 +81,8 @@ async def check_journal(
     raise JournalMismatchError(
         f"{partition_title(partition)}: message {known.stream_sequence} of the journal {stream} "
         f"held events up to sequence {known.sequence}, as {what} shows. Now it is {now}. Nothing "
-        "is served. Stop the wallet, and keep a copy of its data. Then restore the journal from a "
-        "copy that holds these events, or the newest backup into a new folder. Only if you know "
-        f"that the journal is right, remove {what}.",
+        'is served. Stop the wallet, and keep a copy of its data. Then see "Repair a journal" in '
+        "docs/operate/runbook.md.",
         known.sequence,
     )
 

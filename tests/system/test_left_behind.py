@@ -140,7 +140,7 @@ def start_and_see_payments_wait(wallet: Stack) -> None:
     wallet.url = until(lambda: url.read_text() if url.exists() else "", bool)
     until(lambda: status_and_readiness(wallet.url), lambda found: "backup_unchecked" in found)
     assert status_and_readiness(wallet.url).startswith("503")
-    assert "--skip-backup-check" in wallet.errors()
+    assert "If the backup's disk isn't mounted" in wallet.errors()
     with WalletClient(wallet.url, timeout_s=2) as client, pytest.raises(UnknownOutcomeError):
         client.transfer("ann", "shop", "100.00", "USD", "order")
 

@@ -254,12 +254,14 @@ def _diagnose(url: str, peers: Collection[str]) -> _Problem | None:
         )
     if not damaged:
         return None
+    if peers:
+        precaution = "Stop or replace no other server, and empty no store yet."
+    else:
+        precaution = "Copy its store, and don't empty it."
     return _Problem(
         f"The NATS server at {url} lost messages of {', '.join(damaged)}, though it calls itself"
-        " healthy. While the other servers are intact, nothing is lost: stop it, keep a copy of"
-        " its store, empty the store, start it again, and it copies everything from them. Stop or"
-        " replace no other server before that. If every server has lost messages, empty no store:"
-        " restore the newest backup into a new folder or cluster.",
+        f" healthy. {precaution}"
+        ' See "Repair a journal" in docs/operate/runbook.md.',
         has_lost_messages=True,
     )
 
