@@ -88,6 +88,18 @@ async def roll(cluster: Cluster, load: Load, checkout: Checkout, step: str) -> N
     assert not before & await asyncio.to_thread(cluster.containers)
 
 
+def check_changed_default_stops_the_roll(cluster: Cluster, previous: Checkout) -> None:
+    """An open cluster that never set EWALLET_AUTH is told to choose, and keeps its containers."""
+    before = cluster.containers()
+    cluster.checkout = WORKING_TREE
+    cluster.variables["EWALLET_AUTH"] = ""
+    with pytest.raises(AssertionError, match="Add EWALLET_AUTH=0"):
+        cluster.replace()
+    del cluster.variables["EWALLET_AUTH"]
+    cluster.checkout = previous
+    assert cluster.containers() == before
+
+
 async def finalize(cluster: Cluster, load: Load) -> None:
     cost = load.bank.count("finalize")
     await run_in(cluster, "writer-1", "ewallet", "upgrade", "finalize")
@@ -168,6 +180,7 @@ async def test_a_cluster_rolls_forward_and_back_and_once_finalized_loses_a_host_
     reported_costs: list[tuple[str, Cost]],
 ) -> None:
     cluster = old_cluster
+    check_changed_default_stops_the_roll(cluster, previous)
     books = ScheduledBank(cluster.url, pause_s=0.5)
     payroll = Payroll(cluster.url)
     await open_accounts(cluster.url)
