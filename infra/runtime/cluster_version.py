@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Collection
 from functools import partial
 from typing import Final, Self
 
@@ -15,7 +16,7 @@ from infra.broker.slot_map import (
     read_cluster_version,
     read_slot_map,
 )
-from infra.runtime.census import take_census
+from infra.runtime.census import Census, take_census
 from infra.runtime.process import FatalError, retry_until_success
 
 _log = logging.getLogger(__name__)
@@ -87,18 +88,30 @@ async def upgrade_stopped_wallet(broker: NatsBroker, monitor_urls: str, own_name
         census = await asyncio.to_thread(take_census, monitor_urls, own_name)
     except FatalError as error:  # a server may still be starting
         raise BrokerError(str(error)) from error
-    if obstacles := list(census.obstacles()):
-        raise BrokerError(" ".join([why_cannot_roll(active), *obstacles]))
+    if obstacles := upgrade_obstacles(census, active):
+        raise BrokerError(" ".join(obstacles))
     # Convert before raising the version, so that an interrupted upgrade converts again.
     await convert_streams(broker, (await read_slot_map(broker)).partition_count)
     await raise_cluster_version(broker)
     _log.info("The wallet is upgraded from %s: the cluster version is %s.", active, RELEASE)
 
 
+def upgrade_obstacles(census: Census, active: Version, gone: Collection[str] = ()) -> list[str]:
+    """Return a sentence about everything that prevents the finalization, with what to do."""
+    can_roll = active >= OLDEST_COMPATIBLE
+    obstacles = list(census.obstacles(gone, can_roll=can_roll))
+    if obstacles and not can_roll:
+        return [why_cannot_roll(active), *obstacles]
+    return obstacles
+
+
 def why_cannot_roll(active: Version) -> str:
     """Return what to do about a cluster version that is older than OLDEST_COMPATIBLE."""
     found = f"A wallet of {active} can't roll to {RELEASE}, which needs {OLDEST_COMPATIBLE}."
-    with_stop = f"stop all its old processes, and the first writer of {RELEASE} then upgrades it."
+    with_stop = (
+        f"stop all its old processes. The first writer of {RELEASE} then upgrades it, which can't"
+        " be rolled back."
+    )
     may_be_unfinalized = active == Version(OLDEST_COMPATIBLE.major, OLDEST_COMPATIBLE.minor - 1)
     if not may_be_unfinalized:
         return f"{found} To upgrade with a stop, {with_stop}"

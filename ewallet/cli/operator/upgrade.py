@@ -7,7 +7,7 @@ from typing import Final, Unpack
 
 import click
 
-from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
+from contracts.versions import RELEASE
 from ewallet.cli.operator.connection import (
     NatsOptions,
     connected,
@@ -21,7 +21,7 @@ from ewallet.nats.permissions import Role
 from infra.broker.nats.transient_streams import convert_streams, unconverted_streams
 from infra.broker.slot_map import raise_cluster_version, read_cluster_version, read_slot_map
 from infra.runtime.census import Census, Process, take_census
-from infra.runtime.cluster_version import REFRESH_S, why_cannot_roll
+from infra.runtime.cluster_version import REFRESH_S, upgrade_obstacles
 from infra.runtime.process import FatalError
 from writer.config import WriterSettings
 
@@ -82,7 +82,7 @@ async def _show_status(servers: _Servers) -> None:
         unconverted = await unconverted_streams(broker, slots.partition_count)
     rows = [_row(each) for each in census.processes]
     click.echo(render_table(_HEADER, rows) + "\n")
-    if obstacles := _obstacles(census, active):
+    if obstacles := upgrade_obstacles(census, active):
         click.echo("\n".join(obstacles))
     elif active < RELEASE:
         click.echo(f"Everything runs {RELEASE}. To turn it on, run `ewallet upgrade finalize`.")
@@ -104,21 +104,13 @@ async def _finalize(gone: Collection[str], servers: _Servers) -> None:
             click.echo(f"The cluster version is {RELEASE} already.")
             return
         census = await _census(name, servers)
-        if obstacles := _obstacles(census, active, gone):
+        if obstacles := upgrade_obstacles(census, active, gone):
             raise FatalError(
                 "\n".join([f"The upgrade to {RELEASE} was not finalized.", *obstacles])
             )
         await raise_cluster_version(broker)
         await convert_streams(broker, partition_count)
     click.echo(f"The cluster version is {RELEASE}. Services notice it in about {REFRESH_S:.0f} s.")
-
-
-def _obstacles(census: Census, active: Version, gone: Collection[str] = ()) -> list[str]:
-    """Return a sentence about everything that prevents the finalization, with what to do."""
-    obstacles = list(census.obstacles(gone))
-    if obstacles and active < OLDEST_COMPATIBLE:
-        return [why_cannot_roll(active), *obstacles]
-    return obstacles
 
 
 def _connection_name() -> str:
