@@ -27,6 +27,7 @@ class RestoreWatch:
         self._broker = broker
         self._next_load: asyncio.Event | None = None
         """Is set after the first load that has yet to start. None until `run` is called."""
+        self._load_wanted = asyncio.Event()
 
     @property
     def is_unfinished(self) -> bool:
@@ -36,6 +37,7 @@ class RestoreWatch:
     async def current(self) -> RestoreState | None:
         """Return the state. An unfinished one is read again, so that a finish shows at once."""
         if self.is_unfinished and self._next_load is not None:
+            self._load_wanted.set()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_REFRESH_S):
                     await self._next_load.wait()
@@ -51,7 +53,10 @@ class RestoreWatch:
         """Keep `state` current until cancelled."""
         self._next_load = asyncio.Event()
         while True:
-            await asyncio.sleep(_UNFINISHED_REFRESH_S if self.is_unfinished else _REFRESH_S)
+            with suppress(TimeoutError):
+                refresh_s = _UNFINISHED_REFRESH_S if self.is_unfinished else _REFRESH_S
+                await asyncio.wait_for(self._load_wanted.wait(), refresh_s)
+            self._load_wanted.clear()
             loaded = self._next_load
             self._next_load = asyncio.Event()
             with suppress(BrokerError):
