@@ -86,6 +86,8 @@ def user_of(client: Address, server: Address) -> int | None:
 
     Raise OSError if this machine has no such socket, or the kernel fails.
     """
+    if sys.platform != "linux":
+        raise OSError(errno.EAFNOSUPPORT, "Only Linux has sock_diag.")
     family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
     hosts = (socket.inet_pton(family, each[0].partition("%")[0]) for each in (client, server))
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, _ALL_STATES)
@@ -108,8 +110,6 @@ def user_of(client: Address, server: Address) -> int | None:
 
 def _can_name_users() -> bool:
     """Ask about a socket of this process. Sandboxes such as gVisor lack sock_diag."""
-    if sys.platform != "linux":
-        return False
     with socket.create_server(("127.0.0.1", 0)) as listening:
         try:
             user_of(listening.getsockname(), ("127.0.0.1", 0))
