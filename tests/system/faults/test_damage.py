@@ -48,7 +48,7 @@ def check_damage_is_rejected(stack: Stack) -> None:
         last_block(stack, 0).write_bytes(damaged)
         output = stack.refuses_to_start()
         assert "EVT_0" in output
-        assert "backup" in output
+        assert "Repair a journal" in output or "restore the newest backup" in output
         shutil.rmtree(store)
         shutil.copytree(copy, store)
     shutil.rmtree(copy)
