@@ -1,5 +1,7 @@
 """A rejected payment is tried again with all its fields, and only once."""
 
+import re
+
 import pytest
 from playwright.sync_api import Page, expect
 
@@ -41,7 +43,7 @@ def test_a_retry_keeps_reference_and_metadata_and_two_tabs_pay_once(
     assert balance(wallet, payee) == "60.00"
     search(page, "INV-31")
     expect(page.locator("tbody .last")).to_have_text(["Completed", "Insufficient funds"])
-    page.get_by_role("link", name="Receipt of console-inv", exact=True).click()
+    page.get_by_role("link", name=re.compile(r"Receipt of console-inv$")).click()
     expect_retried(page)
     page.goto(retry_url)
     expect_paid(page, "60.00 USD")

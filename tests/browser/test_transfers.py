@@ -156,7 +156,7 @@ def test_one_box_finds_payments_by_id_reference_and_metadata(
     search(page, f"note={markup}")
     expect(lists.locator("tbody .num")).to_have_text(["1.00 USD", "3.00 USD"])
     expect(lists.first).to_contain_text(f"note={markup}")
-    page.get_by_role("link", name="Receipt of sought", exact=True).click()
+    page.get_by_role("link", name=re.compile(r"Receipt of sought$")).click()
     expect(receipt(page).locator(".metadata dd")).to_have_text(markup)
 
 

@@ -108,6 +108,12 @@ export function timestamp(text) {
   return html`<time datetime=${text} title=${text}>${timestampText(at)}</time>`;
 }
 
+/** Return a link that shows a timestamp. Its accessible name adds `purpose`, and keeps the visible
+ * text, which users of voice control say. */
+export function timestampLink(text, address, purpose) {
+  return html`<a href=${address} aria-label="${timestampText(new Date(text))}, ${purpose}">${timestamp(text)}</a>`;
+}
+
 /** Format a timestamp with its date, milliseconds and offset from UTC. */
 export function exactTimestamp(text) {
   const at = new Date(text);

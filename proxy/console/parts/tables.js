@@ -1,7 +1,7 @@
 // The tables of transfers, accounts and totals, which several views show.
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { amount, funds, isZero, money, timestamp } from "./format.js";
+import { amount, funds, isZero, money, timestampLink } from "./format.js";
 import { KINDS, reason } from "./labels.js";
 import { refundable, refundsOf } from "./refunds.js";
 
@@ -68,8 +68,7 @@ function transferRow(record) {
   const lines = (text) => (record.transfers ?? [record]).map((leg, index) => html`<div>${text(leg, index)}</div>`);
   const tag = kindTag(record, record.transfers ? "transaction" : record.hold_id && "capture");
   return html`<tr>
-    <td class="when"><a href=${transferAddress(record)}
-      aria-label="Receipt of ${record.transaction_id}">${timestamp(record.at)}</a></td>
+    <td class="when">${timestampLink(record.at, transferAddress(record), `Receipt of ${record.transaction_id}`)}</td>
     <td class="from">${lines((leg) => elidedId(leg.from_account_id))}</td>
     <td class="to">${lines((leg) => elidedId(leg.to_account_id))}</td>
     <td class="num">${lines((leg) => money(leg.amount, leg.currency))}</td>

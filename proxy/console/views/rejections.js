@@ -1,7 +1,7 @@
 // An account's rejected payments and holds, with their reasons.
 
 import { accountPath } from "../api.js";
-import { money, timestamp } from "../parts/format.js";
+import { money, timestamp, timestampLink } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
 import { elidedId, holdAddress, kindTag, listEnd, memo, outcome, transferAddress } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
@@ -60,9 +60,9 @@ export class Rejections {
     const { kind, detail, other_payer_failed: otherPayerFailed } = rejection;
     const id = rejection.transaction_id ?? rejection.hold_id;
     const address = this.#addressOf(rejection);
-    const time = timestamp(rejection.at);
+    const time = address ? timestampLink(rejection.at, address, `Details of ${id}`) : timestamp(rejection.at);
     return html`<tr>
-      <td class="when">${address ? html`<a href=${address} aria-label="Details of ${id}">${time}</a>` : time}</td>
+      <td class="when">${time}</td>
       <td class="with">${rejection.to_account_id ? elidedId(rejection.to_account_id) : html`<span class="tag">Hold</span>`}</td>
       <td class="wide">${kindTag(rejection, kind)} ${memo(rejection)}</td>
       <td class="widest id">${elidedId(id)}</td>

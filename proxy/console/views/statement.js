@@ -3,7 +3,7 @@
 import { accountPath } from "../api.js";
 import { dayFields, idField } from "../parts/fields.js";
 import { Filters } from "../parts/filters.js";
-import { amount, change, timestamp } from "../parts/format.js";
+import { amount, change, timestampLink } from "../parts/format.js";
 import { reason } from "../parts/labels.js";
 import { PagedList } from "../parts/paged_list.js";
 import { Returns } from "../parts/returns.js";
@@ -101,8 +101,7 @@ export class Statement {
       || (kind === "transfer" && (isDebit || this.#app.session.may("every-account")));
     const own = hasRecord ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
     return html`<tr>
-      <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
-        ${timestamp(entry.at)}</a></td>
+      <td class="when">${timestampLink(entry.at, `#/transfers/${payer}/${id}${own}`, `Receipt of ${id}`)}</td>
       <td class="with">${elidedId(other)}</td>
       <td class="memo">${tag} ${rejection ? nothing : memo(entry)}</td>
       <td class="widest id">${elidedId(id)}</td>
