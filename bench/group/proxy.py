@@ -62,7 +62,9 @@ class Platform:
     async def start_proxy(self) -> None:
         group = self._group
         create = ["keys", "create", CALLER.name, "--scope=transfer", "--scope=every-account"]
-        output = await asyncio.to_thread(run_ewallet, *create, **group.settings(Role.WRITER))
+        # No proxy has turned authentication on yet, so the key is only being prepared.
+        settings = group.settings(Role.WRITER) | {"EWALLET_AUTH": "0"}
+        output = await asyncio.to_thread(run_ewallet, *create, **settings)
         self._key = output.split()[0]
         rows_max = max(group.plan.rows, ARROW_TRANSFERS_DEFAULT)
         await group.start(
