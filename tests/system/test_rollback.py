@@ -32,7 +32,8 @@ class Releases:
     """Runs the previous release's commands, whose child processes may be of either release.
 
     This release's `ewallet up` would finalize the upgrade. So the previous one supervises, and its
-    children import their code through a symbolic link.
+    children find their code through a symbolic link. Each resolves the link as it starts, or a
+    later import could mix both releases.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -41,17 +42,23 @@ class Releases:
         extract_previous_release(self.previous)
         self._link = folder / "children"
         self.use(self.previous)
+        self._site = folder / "site"
+        self._site.mkdir()
+        (self._site / "sitecustomize.py").write_text(
+            f"import os, sys; sys.path.insert(0, os.readlink({str(self._link)!r}))"
+        )
         main = f"import sys; sys.path.insert(0, {str(self.previous)!r}); import ewallet.__main__"
         self._command = [sys.executable, "-P", "-c", main]
         self.stacks: list[Stack] = []
 
     def use(self, source: Path) -> None:
         """Choose the code of the children that start from now on."""
-        self._link.unlink(missing_ok=True)
-        self._link.symlink_to(source)
+        new_link = self._link.with_suffix(".new")
+        new_link.symlink_to(source)
+        new_link.replace(self._link)
 
     def stack(self, data: Path) -> Stack:
-        stack = Stack(data, PYTHONPATH=str(self._link))
+        stack = Stack(data, PYTHONPATH=str(self._site))
         stack.configure(EWALLET_SNAPSHOT_EVENTS="100", EWALLET_BACKUP_SNAPSHOTS="1")
         stack.command = self._command
         self.stacks.append(stack)
