@@ -40,7 +40,8 @@ SELECTORS: Final = {
     selector
     for rule in ALERTS.values()
     for selector in re.findall(r"\b(?:up|ewallet_\w+)(?:\{.*?\})?", rule["expr"])
-    if not re.search("certificate|[-_]backup|webhook|round_trip|fsync", selector)  # it has none
+    # This wallet has no such series.
+    if not re.search("certificate|[-_]backup|webhook|round_trip|fsync|watchdog", selector)
 }
 
 
