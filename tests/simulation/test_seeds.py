@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -84,9 +85,15 @@ def test_a_few_seeds_are_clean_and_take_different_courses(
     outcomes = run_seeds(range(6, 9), processes=1)
     assert [each.failure for each in outcomes if each.failure] == []
     assert len({each.journals for each in outcomes}) == len(outcomes), "seeds differ"
-    for case in (RESTORED_TO_TIME, SPLIT_TWICE, injected("exception", "shutdown")):
-        assert any(each.cases.get(case) for each in outcomes), f"no seed reaches: {case}"
     assert "3 of 3 seeds done, 0 failed" in capsys.readouterr().out
+    # Any change to the code changes the seeds' courses, so more of them may be needed.
+    missing = {RESTORED_TO_TIME, SPLIT_TWICE, injected("exception", "shutdown")}
+    for outcome in chain(outcomes, map(run_seed, range(9, 30))):
+        assert outcome.failure is None, "\n".join(outcome.trace)
+        missing = {case for case in missing if not outcome.cases.get(case)}
+        if not missing:
+            return
+    pytest.fail(f"no seed reaches: {sorted(missing)}")
 
 
 @pytest.mark.slow
