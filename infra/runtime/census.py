@@ -40,19 +40,17 @@ class Census:
     outdated_servers: list[str]
     """Names of the servers that have another release's configuration and permissions."""
 
-    def obstacles(self, gone: Collection[str], *, can_roll: bool) -> Iterator[str]:
+    def obstacles(self, gone: Collection[str] = ()) -> Iterator[str]:
         """Yield a sentence about everything that is not of this release, with what to do.
 
-        `gone` names silent processes that are known to have ended. Unless the wallet `can_roll`,
-        replacing its old processes would stop it, so that is not advised.
+        `gone` names silent processes that are known to have ended.
         """
-        advice = f" Replace it with {RELEASE}, or stop it." if can_roll else ""
         for process in self.processes:
             if process.release == str(RELEASE):
                 continue
             found = f"{process.name} at {process.address} runs {process.release}"
             if not process.is_silent:
-                yield f"{found}.{advice}"
+                yield f"{found}. Replace it with {RELEASE}, or stop it."
             elif process.name not in gone:
                 yield (
                     f"{found}, and stopped responding without exiting. Make sure that it has ended,"

@@ -98,10 +98,9 @@ async def upgrade_stopped_wallet(broker: NatsBroker, monitor_urls: str, own_name
 
 def upgrade_obstacles(census: Census, active: Version, gone: Collection[str] = ()) -> list[str]:
     """Return a sentence about everything that prevents the finalization, with what to do."""
-    can_roll = active >= OLDEST_COMPATIBLE
-    obstacles = list(census.obstacles(gone, can_roll=can_roll))
-    if obstacles and not can_roll:
-        return [why_cannot_roll(active), *obstacles]
+    obstacles = list(census.obstacles(gone))
+    if obstacles and active < OLDEST_COMPATIBLE:
+        return [why_cannot_roll(active), "Only for an upgrade with a stop:", *obstacles]
     return obstacles
 
 

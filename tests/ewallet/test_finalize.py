@@ -174,8 +174,7 @@ def test_an_unfinalized_cluster_of_the_previous_release_is_unchanged_until_it_is
             as_writer(cluster, start_writer)
         shown = upgrade(cluster, "status").stdout
         assert advice in shown
-        assert "can't be rolled back" in shown
-        assert f"runs {OLDEST_COMPATIBLE}.\n" in shown, "replacing it would stop the wallet"
+        assert "can't be rolled back.\nOnly for an upgrade with a stop:\nold at" in shown
         rejected = upgrade(cluster, "finalize")
         assert (rejected.exit_code, advice in rejected.stderr) == (os.EX_CONFIG, True)
     assert as_writer(cluster, lambda broker: broker.value(SLOT_MAP_SUBJECT)).data == stored
