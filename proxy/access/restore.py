@@ -14,6 +14,7 @@ from proxy.problems import OLD_WALLET_NOT_RETIRED, UNAVAILABLE, Problem, Restore
 _REFRESH_S: Final = 2.0
 """A proxy may outlive its wallet, if the NATS servers are emptied and restored beneath it."""
 _UNFINISHED_REFRESH_S: Final = 0.2
+"""The status and `/readyz` read the state without asking for a load."""
 _FINISH_S_MAX: Final = 25.0
 """The backup service may watch for 13 s whether the old wallet still runs."""
 
@@ -28,6 +29,7 @@ class RestoreWatch:
         self._next_load: asyncio.Event | None = None
         """Is set after the first load that has yet to start. None until `run` is called."""
         self._load_wanted = asyncio.Event()
+        """Wakes `run`. Callers that arrive during a load share the next one."""
 
     @property
     def is_unfinished(self) -> bool:
