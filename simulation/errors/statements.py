@@ -79,6 +79,8 @@ def probing(function: FunctionType, rng: Random, probe: Callable[[str], None]) -
         yield
     finally:
         function.__code__ = original
+        # A suspended coroutine may still call the probe, which would keep its whole run in memory.
+        function.__globals__[_PROBE] = lambda _site: None
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:

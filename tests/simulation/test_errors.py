@@ -1,6 +1,7 @@
 """Seeds inject errors into the server, and catch a server that mishandles one."""
 
 import asyncio
+import weakref
 from contextlib import suppress
 from functools import wraps
 from pathlib import Path
@@ -18,7 +19,7 @@ from reader.core.context import Results
 from reader.core.projection import Projection
 from simulation.broker.broker import MemoryBroker
 from simulation.errors.files import SystemCalls
-from simulation.errors.statements import probing_statements
+from simulation.errors.statements import probing, probing_statements
 from simulation.loop import PausingLoop
 from simulation.processes import Process
 from simulation.run import run_seed
@@ -75,6 +76,17 @@ def test_any_function_of_the_server_can_take_a_probe_and_loses_it_afterwards(
     sites.clear()
     loaded(PartitionStore(tmp_path), list)
     assert not sites
+
+
+def test_a_probe_is_not_kept_in_memory_after_its_run() -> None:
+    def probe(_site: str) -> None:
+        pass
+
+    reference = weakref.ref(probe)
+    with probing(loaded, Random(0), probe):
+        del probe
+        assert reference() is not None
+    assert reference() is None
 
 
 @pytest.mark.simulation
