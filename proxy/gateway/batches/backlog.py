@@ -48,8 +48,9 @@ class Backlog:
         numbers = self._queues[partition].first_numbers
         while numbers and now_s - self._sent[numbers[0]].at_s > COMMAND_AGE_MS_MAX / 1_000:
             del self._sent[numbers.pop(0)]
-        numbers.append(first_number)
         self._sent[first_number] = _Sent(partition, now_s)
+        # Last, because later requests look up every queued number, even if this request fails.
+        numbers.append(first_number)
 
     def note_result(self, first_number: int, now_s: float) -> None:
         """Take a frame out of its queue, and also the earlier ones, which must have been lost."""

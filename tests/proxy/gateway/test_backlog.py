@@ -1,6 +1,7 @@
 """A starved partition is not buried under resends, and a lost frame is still resent."""
 
 import asyncio
+from random import Random
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from proxy.gateway.limits import GatewayLimits
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
 from rig.in_memory import Services, opening, submit, transfer
+from simulation.errors.statements import probing
 
 FRAME_TRANSFERS = 4_000
 LIMITS = GatewayLimits(
@@ -120,3 +122,19 @@ def test_a_frame_that_was_overtaken_or_has_expired_is_not_queued():
     assert backlog.queued_until_s(1) == 0
     backlog.note_sent(0, 4, now_s=101 + COMMAND_AGE_MS_MAX / 1_000)
     assert backlog.queued_until_s(3) == 0
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_request_that_fails_while_it_sends_a_frame_does_not_fail_later_batches(seed):
+    def fail(site):
+        raise MemoryError(site)
+
+    expired_s = 101 + COMMAND_AGE_MS_MAX / 1_000
+    backlog = Backlog()
+    backlog.note_sent(0, 1, now_s=100)
+    with probing(Backlog.note_sent, Random(seed), fail), pytest.raises(MemoryError):
+        backlog.note_sent(0, 2, now_s=expired_s)
+    for first_number in (3, 4):
+        backlog.note_sent(0, first_number, now_s=expired_s)
+    backlog.note_result(3, now_s=expired_s + 4)
+    assert backlog.queued_until_s(4) == expired_s + 12
