@@ -249,7 +249,11 @@ class JetStream:
     def store(self, subject: str, data: bytes) -> None:
         """Store a published message if a stream accepts it."""
         stream = self._accepting_stream(subject)
-        if stream is not None:
+        if stream is None:
+            return
+        if stream.disk:  # NATS assigns an append's sequence as it checks the condition
+            stream.disk.push(0.0, self._store, stream, subject, data)
+        else:
             self._store(stream, subject, data)
 
     def _accepting_stream(self, subject: str) -> Stream | None:

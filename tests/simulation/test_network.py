@@ -166,6 +166,21 @@ def test_a_crash_of_the_server_loses_what_was_not_acknowledged_and_memory_stream
     play(work())
 
 
+def test_a_published_message_does_not_take_the_sequence_of_an_accepted_append() -> None:
+    async def work() -> None:
+        net = Net()
+        appended = await net.server.connect().append(
+            JOURNAL_SUBJECT, b"appended", expected_last_sequence=0
+        )
+        while not net.server.streams[JOURNAL].disk:  # noqa: ASYNC110  # in virtual time
+            await asyncio.sleep(0.01)
+        net.server.publish(JOURNAL_SUBJECT, b"published")
+        assert await appended == 1
+        assert net.stored(JOURNAL) == [b"appended", b"published"]
+
+    play(work())
+
+
 def test_published_messages_may_be_lost_duplicated_and_reordered() -> None:
     async def work() -> None:
         net = Net()
