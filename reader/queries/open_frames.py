@@ -26,33 +26,36 @@ _EVENT_BYTES: Final = 512
 """The objects of one event, besides their texts."""
 
 
+def _size_bytes(link: Link) -> int:
+    """Estimate the memory of an open frame, whichever of its rows are expanded."""
+    _, frame, message = link
+    is_batch = not isinstance(frame, EventFrame)
+    event_count = min(frame.count, EXPANDED_ROWS) if is_batch else frame.count
+    return _COPIES * len(message.data) + _ROW_BYTES * frame.count + _EVENT_BYTES * event_count
+
+
 class OpenFrame:
     """A verified frame, and the events of it that were read last."""
 
     def __init__(self, link: Link) -> None:
         self.link = link
+        self.size_bytes: Final = _size_bytes(link)
         self._expanded: EventFrame | None = None
         self._expanded_rows = range(0)
-
-    @property
-    def size_bytes(self) -> int:
-        """Estimated memory, whichever rows are expanded."""
-        _, frame, message = self.link
-        is_batch = not isinstance(frame, EventFrame)
-        event_count = min(frame.count, EXPANDED_ROWS) if is_batch else frame.count
-        return _COPIES * len(message.data) + _ROW_BYTES * frame.count + _EVENT_BYTES * event_count
 
     def events(self, rows: range) -> tuple[EventFrame, range]:
         """Return a frame with the events of up to EXPANDED_ROWS rows, and their indexes in it."""
         frame = self.link.frame
         if isinstance(frame, EventFrame):
             return frame, rows
+        # The rows are noted last, because later queries use this frame even if the expansion fails.
         if self._expanded is None:  # many frames are read only once, so don't read ahead yet
-            self._expanded_rows = rows
             self._expanded = frame.expanded(rows)
+            self._expanded_rows = rows
         elif rows[0] not in self._expanded_rows or rows[-1] not in self._expanded_rows:
-            self._expanded_rows = range(rows.start, min(rows.start + EXPANDED_ROWS, frame.count))
-            self._expanded = frame.expanded(self._expanded_rows)
+            ahead = range(rows.start, min(rows.start + EXPANDED_ROWS, frame.count))
+            self._expanded = frame.expanded(ahead)
+            self._expanded_rows = ahead
         first_row = self._expanded_rows.start
         return self._expanded, range(rows.start - first_row, rows.stop - first_row)
 

@@ -48,6 +48,7 @@ from reader.queries.journal_cache import JournalCache
 from reader.queries.open_frames import EXPANDED_ROWS, OpenFrame, OpenFrames
 from simulation.broker.broker import MemoryServer
 from tests.support.chained_frames import next_frame
+from tests.support.failing_statements import each_statement_failing
 from tests.support.transfer_batches import batch_frame_of
 
 KEY: Final = b"the fingerprint key"
@@ -297,6 +298,21 @@ async def test_an_open_frame_serves_only_positions_of_its_own_history() -> None:
     assert await journal.respond(beyond_its_frame) is Missing.HISTORY
     for _ in range(2):  # a consumer may read from the same position again
         assert [each.sequence for each in await journal.records(page.position)] == [*range(4, 19)]
+
+
+async def test_a_page_that_fails_with_an_exception_has_the_right_events_when_retried() -> None:
+    messages = batches(600)
+    for _ in each_statement_failing(OpenFrame.events):
+        journal = Journal(messages)
+        position = START
+        for first in range(1, 600, 100):
+            try:
+                page = await journal.respond(position, limit=100)
+            except MemoryError:
+                page = await journal.respond(position, limit=100)
+            assert isinstance(page, FeedResponse)
+            assert [each.sequence for each in page.records] == [*range(first, first + 100)]
+            position = page.position
 
 
 def test_the_open_frames_of_all_partitions_share_one_limit_of_memory() -> None:
