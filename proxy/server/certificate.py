@@ -44,7 +44,6 @@ class Certificate:
         has_changed = state != self._state
         if not has_changed and self._clock() < self._retry_at_s:
             return self._context
-        self._state = state
         try:
             self._context = self._load()
         except OSError as error:
@@ -57,6 +56,7 @@ class Certificate:
         else:
             self._retry_at_s = math.inf
             _log.info("Reloaded the TLS certificate from %s.", self._paths[0])
+        self._state = state  # last, so that the next call tries again after any other exception
         return self._context
 
     def expiry_s(self) -> int | None:

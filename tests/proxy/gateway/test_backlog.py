@@ -1,7 +1,7 @@
 """A starved partition is not buried under resends, and a lost frame is still resent."""
 
 import asyncio
-from random import Random
+from contextlib import suppress
 
 import numpy as np
 import pytest
@@ -10,12 +10,13 @@ from contracts.coordination import Coordination
 from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import OpenAccount
 from proxy.gateway.batches.backlog import Backlog
+from proxy.gateway.batches.delivery import Delivery
 from proxy.gateway.commands import Commands
 from proxy.gateway.limits import GatewayLimits
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
 from rig.in_memory import Services, opening, submit, transfer
-from simulation.errors.statements import probing
+from tests.support.failing_statements import each_statement_failing
 
 FRAME_TRANSFERS = 4_000
 LIMITS = GatewayLimits(
@@ -124,17 +125,27 @@ def test_a_frame_that_was_overtaken_or_has_expired_is_not_queued():
     assert backlog.queued_until_s(3) == 0
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_a_request_that_fails_while_it_sends_a_frame_does_not_fail_later_batches(seed):
-    def fail(site):
-        raise MemoryError(site)
-
+def test_a_request_that_fails_while_it_queues_a_frame_leaves_the_backlog_usable():
     expired_s = 101 + COMMAND_AGE_MS_MAX / 1_000
-    backlog = Backlog()
-    backlog.note_sent(0, 1, now_s=100)
-    with probing(Backlog.note_sent, Random(seed), fail), pytest.raises(MemoryError):
-        backlog.note_sent(0, 2, now_s=expired_s)
-    for first_number in (3, 4):
-        backlog.note_sent(0, first_number, now_s=expired_s)
-    backlog.note_result(3, now_s=expired_s + 4)
-    assert backlog.queued_until_s(4) == expired_s + 12
+    for _ in each_statement_failing(Backlog.note_sent):
+        backlog = Backlog()
+        with suppress(MemoryError):
+            backlog.note_sent(0, 1, now_s=100)
+            backlog.note_sent(0, 2, now_s=expired_s)
+        for first_number in (3, 4):
+            backlog.note_sent(0, first_number, now_s=expired_s)
+        backlog.note_result(3, now_s=expired_s + 4)
+        assert backlog.queued_until_s(4) == expired_s + 12
+
+
+@pytest.mark.virtual_time
+async def test_a_batch_that_fails_with_an_exception_gives_back_its_capacity(tmp_path):
+    world = Services(tmp_path)
+    limits = GatewayLimits(batched_in_flight_max=10)
+    async with world.gateway(limits) as gateway, world.reader(), world.writer():
+        await submit(gateway, OpenAccount("a", "USD", 10**9), opening("b"))
+        for statement in each_statement_failing(Delivery.send):
+            batch = [transfer(f"t{statement}-{number}") for number in range(10)]
+            with suppress(MemoryError):
+                await pending_after_request(gateway, batch)
+            assert not await pending_after_request(gateway, batch)

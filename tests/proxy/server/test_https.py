@@ -4,6 +4,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +15,7 @@ from infra.runtime.process import FatalError
 from proxy.server.certificate import Certificate, read_certificate
 from proxy.server.port import HANDSHAKE_LIMITS, HandshakeLimits
 from tests.support.certificates import Pair, make_certificate
+from tests.support.failing_statements import each_statement_failing
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import HttpWallet
@@ -114,6 +116,17 @@ def test_a_certificate_that_could_not_be_read_is_loaded_once_it_can_be(
     assert renewed is not old
     now_s = 60
     assert certificate.context() is renewed
+
+
+def test_a_renewed_certificate_is_loaded_after_an_exception(pair: Pair, tmp_path: Path) -> None:
+    certificate = Certificate(str(pair.certificate), str(pair.key))
+    old = certificate.context()
+    for _ in each_statement_failing(Certificate.context):
+        pair.replace_by(make_certificate(tmp_path, "new"))
+        with suppress(MemoryError):
+            certificate.context()
+        assert certificate.context() is not old
+        old = certificate.context()
 
 
 def test_old_versions_of_tls_are_rejected(pair: Pair) -> None:
