@@ -44,10 +44,11 @@ class Certificate:
         has_changed = state != self._state
         if not has_changed and self._clock() < self._retry_at_s:
             return self._context
+        self._retry_at_s = self._clock() + _RETRY_S  # unless the load succeeds
+        self._state = state
         try:
             self._context = self._load()
         except OSError as error:
-            self._retry_at_s = self._clock() + _RETRY_S
             if has_changed:  # a retry that fails would only repeat this line
                 _log.error(
                     "%s The previous certificate remains in use until these files can be loaded.",
@@ -56,7 +57,6 @@ class Certificate:
         else:
             self._retry_at_s = math.inf
             _log.info("Reloaded the TLS certificate from %s.", self._paths[0])
-        self._state = state  # last, so that the next call tries again after any other exception
         return self._context
 
     def expiry_s(self) -> int | None:
@@ -96,7 +96,7 @@ def _expiry_s(pem: bytes) -> int | None:
 
     try:
         return int(x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp())
-    except ValueError:  # OpenSSL is more lenient
+    except ValueError, x509.InvalidVersion:  # OpenSSL is more lenient
         return None
 
 

@@ -5,6 +5,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -119,7 +120,7 @@ def test_a_certificate_that_could_not_be_read_is_loaded_once_it_can_be(
 
 
 def test_a_renewed_certificate_is_loaded_after_an_exception(pair: Pair, tmp_path: Path) -> None:
-    certificate = Certificate(str(pair.certificate), str(pair.key))
+    certificate = Certificate(str(pair.certificate), str(pair.key), clock=count().__next__)
     old = certificate.context()
     for _ in each_statement_failing(Certificate.context):
         pair.replace_by(make_certificate(tmp_path, "new"))
@@ -127,6 +128,13 @@ def test_a_renewed_certificate_is_loaded_after_an_exception(pair: Pair, tmp_path
             certificate.context()
         assert certificate.context() is not old
         old = certificate.context()
+
+
+def test_a_certificate_that_only_openssl_accepts_has_no_known_expiry(pair: Pair) -> None:
+    version_3, version_2 = b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x01"
+    der = ssl.PEM_cert_to_DER_cert(pair.certificate.read_text())
+    pair.certificate.write_text(ssl.DER_cert_to_PEM_cert(der.replace(version_3, version_2, 1)))
+    assert Certificate(str(pair.certificate), str(pair.key)).expiry_s() is None
 
 
 def test_old_versions_of_tls_are_rejected(pair: Pair) -> None:
