@@ -49,8 +49,8 @@ def run_in_daemon_thread[T](call: Callable[[], T]) -> Future[T]:
 
 
 def _run[T](future: Future[T], call: Callable[[], T]) -> None:
-    if future.set_running_or_notify_cancel():
-        try:
+    try:
+        if future.set_running_or_notify_cancel():
             future.set_result(call())
-        except BaseException as error:  # noqa: BLE001  # the future passes the error to the caller
-            future.set_exception(error)
+    except BaseException as error:  # noqa: BLE001  # the future passes the error to the caller
+        future.set_exception(error)

@@ -131,7 +131,7 @@ class Windows:
         self._add(window, -size)
         while window.waiters:
             waiter = window.waiters[0]
-            if not waiter.admitted.cancelled():
+            if not waiter.admitted.done():
                 if not self._fits(window, waiter.size):
                     break
                 self._add(window, waiter.size)

@@ -59,8 +59,9 @@ class Backlog:
         """Forget a connection's bytes, if it has any."""
         if connection not in self._callers:
             return
-        caller = self._callers.pop(connection)
+        caller = self._callers[connection]
         size = self._sizes[caller].pop(connection)
+        del self._callers[connection]  # only now, or `count` could pick it and never release it
         self._caller_bytes[caller] -= size
         self._total_bytes -= size
         if not self._sizes[caller]:

@@ -123,9 +123,9 @@ class Feed[L: Hashable]:
         self.unsubscribe(listener, account_id)
         watch = Watch(listener, account_id, after, after_ms, remaining)
         if account_id not in self._accounts:
+            self._hashes[account_id] = account_hash(account_id)
             self.version += 1
             self._accounts[account_id] = {}
-            self._hashes[account_id] = account_hash(account_id)
             self._added_in[account_id] = self.version
         self._accounts[account_id][listener] = watch
         if self.is_covered(account_id):

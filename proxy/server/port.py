@@ -155,8 +155,8 @@ class OpenPort:
                 if not self._is_exhausted:
                     _log.warning("Can't accept connections: %s. Check the process's limits.", error)
                 self._is_exhausted = True
-                self._loop.remove_reader(listening.fileno())
                 self._loop.call_later(_ACCEPT_RETRY_S, self._watch, listening)
+                self._loop.remove_reader(listening.fileno())
                 return
             self._is_exhausted = False
             self._begin(client)

@@ -13,24 +13,27 @@ class _Failure(Random):
     def __init__(self, index: int) -> None:
         super().__init__()
         self._index = index
-        self._has_raised = False
-        self.is_last = False
+        self.has_raised = False
+        self.is_last = True
 
     def choice(self, statements):
         self.is_last = self._index == len(statements) - 1
         return statements[self._index]
 
     def raise_once(self, site: str) -> None:
-        if not self._has_raised:
-            self._has_raised = True
+        if not self.has_raised:
+            self.has_raised = True
             raise MemoryError(site)
 
 
 def each_statement_failing(function) -> Iterator[int]:
     """Yield the index of each statement that calls something, while it raises MemoryError once."""
+    raised_count = 0
     for index in count():
         failure = _Failure(index)
         with probing(function, failure, failure.raise_once):
             yield index
+        raised_count += failure.has_raised
         if failure.is_last:
-            return
+            break
+    assert raised_count, f"the test never reached a statement of {function.__qualname__}"

@@ -10,60 +10,56 @@ acknowledgement (RFC 6298, 5.3). Results count even if their requests have ended
 """
 
 from collections import defaultdict
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from itertools import takewhile
+from typing import Final
 
 from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
 
+_AGE_S_MAX: Final = COMMAND_AGE_MS_MAX / 1_000
 _SILENCE_S_MAX: Final = WAIT_MS_DEFAULT / 1_000
 """After this long without a result, no frame counts as queued, however slow the partition was."""
 _DECAY: Final = 0.5
 """Each result shortens the expected time per frame to no less than this fraction."""
 
 
-class _Sent(NamedTuple):
-    partition: int
-    at_s: float
-
-
 class _Queue:
     """One partition's frames without a result, and the pace of its results."""
 
     def __init__(self) -> None:
-        self.first_numbers: list[int] = []
-        """Oldest first."""
+        self.sent_s: dict[int, float] = {}
+        """When each frame was sent, by its first number. Oldest first."""
         self.last_result_s = 0.0
         self.frame_s = 0.0
         """A decaying maximum of the time that a frame took once it was first in its queue."""
+
+    def drop_while(self, is_gone: Callable[[int], bool]) -> None:
+        """Drop the oldest frames, up to the first whose number doesn't meet a condition."""
+        for first_number in list(takewhile(is_gone, self.sent_s)):
+            del self.sent_s[first_number]
 
 
 class Backlog:
     """The batch frames of one proxy that have no result yet, each known by its first number."""
 
     def __init__(self) -> None:
-        self._sent: dict[int, _Sent] = {}
         self._queues = defaultdict[int, _Queue](_Queue)
 
     def note_sent(self, partition: int, first_number: int, now_s: float) -> None:
         """Put a frame at the end of its partition's queue, and drop those past their deadline."""
-        numbers = self._queues[partition].first_numbers
-        while numbers and now_s - self._sent[numbers[0]].at_s > COMMAND_AGE_MS_MAX / 1_000:
-            del self._sent[numbers.pop(0)]
-        self._sent[first_number] = _Sent(partition, now_s)
-        # Last, because later requests look up every queued number, even if this request fails.
-        numbers.append(first_number)
+        queue = self._queues[partition]
+        queue.drop_while(lambda number: now_s - queue.sent_s[number] > _AGE_S_MAX)
+        queue.sent_s[first_number] = now_s
 
     def note_result(self, first_number: int, now_s: float) -> None:
         """Take a frame out of its queue, and also the earlier ones, which must have been lost."""
-        sent = self._sent.get(first_number)
-        if sent is None:
+        queue = self._queue_of(first_number)
+        if queue is None:
             return
-        queue = self._queues[sent.partition]
-        count = queue.first_numbers.index(first_number) + 1
-        for number in queue.first_numbers[:count]:
-            del self._sent[number]
-        del queue.first_numbers[:count]
+        queue.drop_while(lambda number: number != first_number)
+        sent_s = queue.sent_s.pop(first_number)
 
-        took_s = now_s - max(sent.at_s, queue.last_result_s)
+        took_s = now_s - max(sent_s, queue.last_result_s)
         queue.frame_s = max(took_s, _DECAY * queue.frame_s)
         queue.last_result_s = now_s
 
@@ -72,8 +68,10 @@ class Backlog:
 
         Return 0 for a frame that has a result, or was overtaken.
         """
-        sent = self._sent.get(first_number)
-        if sent is None:
+        queue = self._queue_of(first_number)
+        if queue is None:
             return 0.0
-        queue = self._queues[sent.partition]
         return queue.last_result_s + min(2 * queue.frame_s, _SILENCE_S_MAX)
+
+    def _queue_of(self, first_number: int) -> _Queue | None:
+        return next((each for each in self._queues.values() if first_number in each.sent_s), None)

@@ -136,6 +136,7 @@ def test_a_request_that_fails_while_it_queues_a_frame_leaves_the_backlog_usable(
             backlog.note_sent(0, first_number, now_s=expired_s)
         backlog.note_result(3, now_s=expired_s + 4)
         assert backlog.queued_until_s(4) == expired_s + 12
+        assert backlog.queued_until_s(2) == 0
 
 
 @pytest.mark.virtual_time
