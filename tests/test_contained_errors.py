@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import pytest
 
-from contracts.messages.commands import OpenAccount
 from contracts.messages.queries import ClockQuery
 from infra.broker.nats.wire import Client
 from infra.storage import daemon_threads
@@ -15,12 +14,9 @@ from proxy.gateway.commands import Commands
 from proxy.gateway.readers import Readers
 from proxy.gateway.windows import WINDOW_BYTES, Windows
 from proxy.http.backlog import Backlog
-from proxy.live.feed import Feed
-from proxy.live.watches import Watches
 from proxy.problems import QUERY_TIMEOUT, Problem
 from proxy.server.port import OpenPort
-from rig.in_memory import DEADLINE_S, Services, opening, result_of, submit
-from tests.proxy.live.test_watches import Watcher, watches
+from rig.in_memory import DEADLINE_S, Services, opening, result_of
 from tests.support.failing_statements import each_statement_failing
 
 
@@ -41,21 +37,6 @@ def test_a_full_backlog_aborts_no_connection_twice():
         backlog.count(None, second, 10)
         backlog.count(None, Connection(), 10)
         assert second.is_aborted
-
-
-@pytest.mark.virtual_time
-@pytest.mark.parametrize("function", [Watches.watch, Feed.subscribe])
-async def test_the_next_subscriber_gets_the_accounts_state(tmp_path, function):
-    world = Services(tmp_path)
-    async with world.gateway() as gateway, world.reader(), world.writer():
-        await submit(gateway, OpenAccount("a", "USD", 100))
-        for _ in each_statement_failing(function):
-            async with watches(world, gateway) as live:
-                with suppress(MemoryError):
-                    live.watch(Watcher(), "a", None)
-                watcher = Watcher()
-                live.watch(watcher, "a", None)
-                await watcher.until(bool)
 
 
 @pytest.mark.virtual_time

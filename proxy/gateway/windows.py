@@ -131,6 +131,7 @@ class Windows:
         self._add(window, -size)
         while window.waiters:
             waiter = window.waiters[0]
+            # A waiter is done if it was cancelled, or admitted by a release that then failed.
             if not waiter.admitted.done():
                 if not self._fits(window, waiter.size):
                     break

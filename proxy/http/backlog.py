@@ -61,7 +61,8 @@ class Backlog:
             return
         caller = self._callers[connection]
         size = self._sizes[caller].pop(connection)
-        del self._callers[connection]  # only now, or `count` could pick it and never release it
+        # `count` would loop for ever on a connection that is in `_sizes` but not in `_callers`.
+        del self._callers[connection]
         self._caller_bytes[caller] -= size
         self._total_bytes -= size
         if not self._sizes[caller]:

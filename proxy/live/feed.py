@@ -123,7 +123,7 @@ class Feed[L: Hashable]:
         self.unsubscribe(listener, account_id)
         watch = Watch(listener, account_id, after, after_ms, remaining)
         if account_id not in self._accounts:
-            self._hashes[account_id] = account_hash(account_id)
+            self._hashes[account_id] = account_hash(account_id)  # first, because it can fail
             self.version += 1
             self._accounts[account_id] = {}
             self._added_in[account_id] = self.version

@@ -44,7 +44,8 @@ class Certificate:
         has_changed = state != self._state
         if not has_changed and self._clock() < self._retry_at_s:
             return self._context
-        self._retry_at_s = self._clock() + _RETRY_S  # unless the load succeeds
+        # Set before the load, so that any exception fails at most one handshake a second.
+        self._retry_at_s = self._clock() + _RETRY_S
         self._state = state
         try:
             self._context = self._load()

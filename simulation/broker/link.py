@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextvars import Context
 from typing import Any, Protocol
 
-Action = Callable[..., None]
+Action = Callable[..., object]
 
 
 class NetworkModel(Protocol):

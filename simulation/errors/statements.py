@@ -79,7 +79,8 @@ def probing(function: FunctionType, rng: Random, probe: Callable[[str], None]) -
         yield
     finally:
         function.__code__ = original
-        # A suspended coroutine may still call the probe, which would keep its whole run in memory.
+        # The probe would keep its whole run in memory. It is replaced instead of deleted, because
+        # a suspended coroutine may still call it.
         function.__globals__[_PROBE] = lambda _site: None
 
 

@@ -27,13 +27,17 @@ class _Failure(Random):
 
 
 def each_statement_failing(function) -> Iterator[int]:
-    """Yield the index of each statement that calls something, while it raises MemoryError once."""
-    raised_count = 0
+    """Yield the index of each statement of `function` that calls something.
+
+    During that iteration, the statement raises MemoryError the first time that it is reached.
+    """
+    has_any_raised = False
     for index in count():
         failure = _Failure(index)
         with probing(function, failure, failure.raise_once):
             yield index
-        raised_count += failure.has_raised
+        if failure.has_raised:
+            has_any_raised = True
         if failure.is_last:
             break
-    assert raised_count, f"the test never reached a statement of {function.__qualname__}"
+    assert has_any_raised, f"the test never reached a statement of {function.__qualname__}"

@@ -34,7 +34,7 @@ class _Queue:
         """A decaying maximum of the time that a frame took once it was first in its queue."""
 
     def drop_while(self, is_gone: Callable[[int], bool]) -> None:
-        """Drop the oldest frames, up to the first whose number doesn't meet a condition."""
+        """Drop the oldest frames for as long as `is_gone` holds for their first numbers."""
         for first_number in list(takewhile(is_gone, self.sent_s)):
             del self.sent_s[first_number]
 

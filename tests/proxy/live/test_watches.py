@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import count, islice
 from pathlib import Path
 
@@ -19,11 +19,13 @@ from proxy.access.callers import Callers
 from proxy.access.identity import UNRESTRICTED, Identity, Scope, identify
 from proxy.access.quota import CallerLimits
 from proxy.gateway.gateway import Gateway
+from proxy.live.feed import Feed
 from proxy.live.messages import AccountMessage
 from proxy.live.send_queue import Update
 from proxy.live.watches import Watches
 from proxy.problems import QUERY_TIMEOUT, Problem
 from rig.in_memory import Services, running, submit
+from tests.support.failing_statements import each_statement_failing
 
 pytestmark = pytest.mark.virtual_time
 
@@ -254,3 +256,18 @@ def pay(account_id: str, prefix: str = "once") -> Transfer:
 
 def pay_within(pair: list[str], name: str) -> Transfer:
     return Transfer(pair[0], pair[1], 1, "USD", name)
+
+
+@pytest.mark.parametrize("function", [Watches.watch, Feed.subscribe])
+async def test_a_subscription_that_fails_with_an_exception_does_not_hinder_the_next(
+    world: Services, function: Callable[..., None]
+) -> None:
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await submit(gateway, OpenAccount("a", "USD", 100))
+        for _ in each_statement_failing(function):
+            async with watches(world, gateway) as live:
+                with suppress(MemoryError):
+                    live.watch(Watcher(), "a", None)
+                watcher = Watcher()
+                live.watch(watcher, "a", None)
+                await watcher.until(bool)

@@ -130,6 +130,18 @@ def test_a_renewed_certificate_is_loaded_after_an_exception(pair: Pair, tmp_path
         old = certificate.context()
 
 
+def test_the_old_certificate_is_used_until_a_failed_reload_is_retried(
+    pair: Pair, tmp_path: Path
+) -> None:
+    certificate = Certificate(str(pair.certificate), str(pair.key), clock=lambda: 0)
+    old = certificate.context()
+    for _ in each_statement_failing(Certificate._load):  # noqa: SLF001
+        pair.replace_by(make_certificate(tmp_path, "new"))
+        with pytest.raises(MemoryError):
+            certificate.context()
+        assert certificate.context() is old
+
+
 def test_a_certificate_that_only_openssl_accepts_has_no_known_expiry(pair: Pair) -> None:
     version_3, version_2 = b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x01"
     der = ssl.PEM_cert_to_DER_cert(pair.certificate.read_text())
