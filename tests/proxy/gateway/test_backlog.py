@@ -126,17 +126,15 @@ def test_a_frame_that_was_overtaken_or_has_expired_is_not_queued():
 
 
 def test_a_request_that_fails_while_it_queues_a_frame_leaves_the_backlog_usable():
-    expired_s = 101 + COMMAND_AGE_MS_MAX / 1_000
     for _ in each_statement_failing(Backlog.note_sent):
         backlog = Backlog()
-        with suppress(MemoryError):
+        with pytest.raises(MemoryError):
             backlog.note_sent(0, 1, now_s=100)
-            backlog.note_sent(0, 2, now_s=expired_s)
-        for first_number in (3, 4):
-            backlog.note_sent(0, first_number, now_s=expired_s)
-        backlog.note_result(3, now_s=expired_s + 4)
-        assert backlog.queued_until_s(4) == expired_s + 12
-        assert backlog.queued_until_s(2) == 0
+        for first_number in (2, 3):
+            backlog.note_sent(0, first_number, now_s=100)
+        backlog.note_result(2, now_s=104)
+        assert backlog.queued_until_s(1) == 0
+        assert backlog.queued_until_s(3) == 112
 
 
 @pytest.mark.virtual_time
