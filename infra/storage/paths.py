@@ -7,9 +7,9 @@ than a missing file, and `tests/test_file_checks.py` bans the others in the serv
 """
 
 import errno
+import fnmatch
 import os
 import stat
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
@@ -96,16 +96,22 @@ def ensure_folder(folder: Path, mode: int = 0o777, *, parents: bool = True) -> N
             ) from None
 
 
+def names_in(folder: Path) -> list[str]:
+    """Return the names of a folder's entries, in no order. A folder that doesn't exist has none."""
+    try:
+        with os.scandir(folder) as entries:  # `iterdir` takes several times as long
+            return [entry.name for entry in entries]
+    except ABSENT_ERRORS:
+        return []
+
+
 def find_paths(folder: Path, pattern: str) -> list[Path]:
     """Return the sorted paths below a folder that match a pattern such as "history/*/ids-?".
 
     A folder that doesn't exist has none.
     """
     first, _, rest = pattern.partition("/")
-    try:
-        found = sorted(path for path in folder.iterdir() if fnmatchcase(path.name, first))
-    except ABSENT_ERRORS:
-        return []
+    found = [folder / name for name in sorted(fnmatch.filter(names_in(folder), first))]
     if not rest:
         return found
     return [path for subfolder in found for path in find_paths(subfolder, rest)]
