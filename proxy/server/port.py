@@ -155,7 +155,7 @@ class OpenPort:
                 if not self._is_exhausted:
                     _log.warning("Can't accept connections: %s. Check the process's limits.", error)
                 self._is_exhausted = True
-                # The retry comes first. Without it or a reader, the port would never accept again.
+                # Schedule the retry first. If that fails, the loop still watches the socket.
                 self._loop.call_later(_ACCEPT_RETRY_S, self._watch, listening)
                 self._loop.remove_reader(listening.fileno())
                 return

@@ -49,7 +49,7 @@ KUBERNETES: Final = {
     # Four partitions. A rollout saturates two cores, so the machine's speed matters. Each range
     # runs from a fast machine to a slow one.
     "proxies roll, keep-alive connections": 40,  # costs 0 to 29
-    "proxies roll, new connections": 40,  # costs 0 or 1; a slow machine (96) can't judge it
+    "proxies roll, new connections": 40,  # costs 0 to 21; without spare CPU, up to 96
     "the whole chart rolls": 100,  # costs 11 to 89; without spare CPU, 113, which must fail
     "a node is drained, and returns": 45,  # costs 0 to 33
     "a node is cut off, until Kubernetes notices": _FAILOVER,  # costs 5 to 10
@@ -74,8 +74,8 @@ AVAILABILITY: Final = {
     "cut-both-routes": _FAILOVER,
     # These three take some seconds to notice, and a lossy host's services stay lossy.
     "slow-disk": 22,  # costs about 4; if the journals stay on that disk, 7 to 17
-    "packet-loss": 18,  # costs 7 to 12, and 16 on a busy machine
-    "starve-nats": _FAILOVER,  # costs 7 to 10; a starved server that stays the leader costs 30
+    "packet-loss": 18,  # costs 4 to 12, and 16 on a busy machine
+    "starve-nats": _FAILOVER,  # costs 7 to 14; a starved server that stays the leader costs 30
     # Nothing can commit during these two, and an election may follow.
     "cut-all-links": FAULT_S + _FAILOVER,  # costs 38 to 41
     "stall-all-disks": FAULT_S + _FAILOVER,  # costs 31 to 33
