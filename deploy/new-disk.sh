@@ -15,5 +15,5 @@ for other in nats-1 nats-2 nats-3; do
     fi
 done
 docker compose rm --stop --force "$1" prepare # `prepare` has exited, but holds the volume
-docker volume rm --force "$(docker compose config | sed -n 's/^name: //p')_$1"
+docker volume rm --force "$(docker compose config | sed -n 's/^name: //p' | tr -d '"')_$1"
 docker compose up --detach --wait --no-build "$1"

@@ -12,9 +12,12 @@ fail() {
     exit 1
 }
 
+# Prints the oldest container, because an interrupted replacement leaves a newer one that never ran.
+# `docker compose ps` uses several times as much CPU, and this machine is serving payments.
 container_of() {
-    docker compose ps --all --quiet "$1" | xargs -r docker inspect --format \
-        '{{if eq (index .Config.Labels "com.docker.compose.oneoff") "False"}}{{.Id}}{{end}}' | xargs
+    containers=$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project" \
+        --filter "label=com.docker.compose.service=$1" --filter label=com.docker.compose.oneoff=False) || return
+    echo "$containers" | tail -n 1
 }
 
 # Prints `healthy`, `starting` or `unhealthy` for a running container, and otherwise its status.
@@ -23,11 +26,15 @@ state_of() {
         {{- else if index .State "Health"}}{{.State.Health.Status}}{{else}}healthy{{end}}' 2>/dev/null || true
 }
 
-# Prints `healthy`, `stopped`, or `doubtful` if the service runs but doesn't pass its health check.
+# Prints `healthy`, `stopped`, or `doubtful` if the service fails its health check or Docker fails.
 condition_of() {
-    case $(state_of "$(container_of "$1")") in
+    if container=$(container_of "$1") && [ -z "$container" ]; then
+        echo stopped
+        return
+    fi
+    case $(state_of "$container") in
     healthy) echo healthy ;;
-    starting | unhealthy) echo doubtful ;;
+    starting | unhealthy | "") echo doubtful ;;
     *) echo stopped ;;
     esac
 }
@@ -44,11 +51,11 @@ await_healthy() {
             "Repair it or choose the other release, and run $0 without arguments." ;;
         esac
         polls=$((polls + 1))
-        if [ $((polls % 60)) = 0 ]; then
+        if [ $((polls % 30)) = 0 ]; then
             echo "Waiting for $1: $(docker logs --tail 1 "$container" 2>&1)"
             [ -z "${2:-}" ] || echo "$2"
         fi
-        sleep 0.5
+        sleep 1 # each poll costs CPU, and health checks run only every 5 s by default
     done
 }
 
@@ -127,6 +134,7 @@ replace() {
     docker compose up --detach --no-build --force-recreate "$@"
 }
 
+project=$(docker compose config | sed -n 's/^name: //p' | tr -d '"') # a name such as 42 is quoted
 services=$(docker compose config --services)
 check_authentication
 check_release </dev/null

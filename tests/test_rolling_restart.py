@@ -15,14 +15,18 @@ SERVICES: Final = (
 )
 DOCKER: Final = """#!/bin/sh
 for last; do :; done
+if [ -n "${FAILING_ONCE:-}" ] && [ "$1" = "$FAILING_ONCE" ] && mkdir failed 2>/dev/null; then
+    exit 1
+fi
 case "$*" in
 "compose config --services") ls states ;;
-"compose config") echo "      ewallet.auth: ${EWALLET_AUTH:-unset}" ;;
+"compose config") printf 'name: "42"\\n      ewallet.auth: %s\\n' "${EWALLET_AUTH:-unset}" ;;
 "inspect --format {{json .Config.Env}} "*) echo "[\\"EWALLET_AUTH=${RUNNING_AUTH:-1}\\"]" ;;
 "compose run "*) echo "version 2.7" ;;
 "compose exec "*) echo "cluster version ${CLUSTER_VERSION:-2.7}" ;;
-"compose ps "*) echo "$last" ;;
-"inspect --format "*) echo "$last" ;;
+"ps "*".project=42 "*".oneoff=False")
+    [ -z "${NEWER_CONTAINER:-}" ] || echo "$NEWER_CONTAINER"
+    echo "$*" | sed 's/.*service=//; s/ .*//' ;;
 "inspect "*)
     head -n 1 "states/$2"
     if [ "$(wc -l <"states/$2")" -gt 1 ]; then
@@ -53,6 +57,19 @@ def roll(folder: Path, states: dict[str, list[str]], *services: str) -> list[str
 def test_a_busy_service_is_replaced_only_once_its_peer_is_healthy(tmp_path: Path) -> None:
     states = {"writer-1": ["unhealthy"], "writer-2": ["starting", "healthy"]}
     assert roll(tmp_path, states, "writer-1") == ["writer-1 unhealthy healthy"]
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [("NEWER_CONTAINER", "never-started"), ("FAILING_ONCE", "ps"), ("FAILING_ONCE", "inspect")],
+)
+def test_an_interrupted_replacement_or_an_error_of_docker_does_not_skip_the_wait_for_a_peer(
+    variable, value, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("EWALLET_AUTH", "1")  # so that the first look is at the service to replace
+    monkeypatch.setenv(variable, value)
+    states = {"writer-2": ["starting", "healthy"]}
+    assert roll(tmp_path, states, "writer-1") == ["writer-1 healthy healthy"]
 
 
 def test_nothing_is_replaced_until_the_previous_upgrade_is_finalized(tmp_path, monkeypatch, capfd):
