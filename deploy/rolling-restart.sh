@@ -12,8 +12,8 @@ fail() {
     exit 1
 }
 
-# Prints the oldest container, because an interrupted replacement leaves a newer one that never ran.
-# `docker compose ps` uses several times as much CPU, and this machine is serving payments.
+# Prints the service's oldest container, which is listed last. An interrupted replacement leaves a newer
+# one that never ran. `docker compose ps` would take several times as much CPU from the running cluster.
 container_of() {
     containers=$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project" \
         --filter "label=com.docker.compose.service=$1" --filter label=com.docker.compose.oneoff=False) || return
@@ -26,15 +26,19 @@ state_of() {
         {{- else if index .State "Health"}}{{.State.Health.Status}}{{else}}healthy{{end}}' 2>/dev/null || true
 }
 
-# Prints `healthy`, `stopped`, or `doubtful` if the service fails its health check or Docker fails.
+# Prints `healthy`, `stopped`, or `doubtful` if the service doesn't pass its health check or Docker fails.
 condition_of() {
-    if container=$(container_of "$1") && [ -z "$container" ]; then
+    if ! container=$(container_of "$1"); then
+        echo doubtful
+        return
+    fi
+    if [ -z "$container" ]; then
         echo stopped
         return
     fi
     case $(state_of "$container") in
     healthy) echo healthy ;;
-    starting | unhealthy | "") echo doubtful ;;
+    starting | unhealthy | "") echo doubtful ;; # the state is empty if `docker inspect` has failed
     *) echo stopped ;;
     esac
 }
@@ -100,7 +104,10 @@ check_release() {
 check_authentication() {
     docker compose config | grep -q 'ewallet.auth: unset' || return 0
     for each in $(echo "$services" | grep -E '^(proxy|writer)'); do
-        if container_of "$each" | xargs -r docker inspect --format '{{json .Config.Env}}' | grep -q '"EWALLET_AUTH=0"'; then
+        container=$(container_of "$each")
+        [ -n "$container" ] || continue
+        environment=$(docker inspect --format '{{json .Config.Env}}' "$container")
+        if printf %s "$environment" | grep -q '"EWALLET_AUTH=0"'; then
             fail "This cluster runs without authentication, which is now on by default. Nothing was replaced." \
                 "Add EWALLET_AUTH=0 to .env to keep the cluster open, or EWALLET_AUTH=1 if its clients" \
                 "send API keys. See \"In a cluster\" in docs/operate/access.md."

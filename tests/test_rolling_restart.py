@@ -38,7 +38,11 @@ case "$*" in
     echo healthy >"states/$last" ;;
 esac
 """
-"""Stands in for Docker. Each look at a container moves it on to the next state in its file."""
+"""Stands in for Docker. Each look at a container moves it on to the next state in its file.
+
+FAILING_ONCE names a command that fails at its first call, and NEWER_CONTAINER gives each service a
+second container. The project is named 42, because Compose quotes such a name.
+"""
 
 
 def roll(folder: Path, states: dict[str, list[str]], *services: str) -> list[str]:
@@ -63,10 +67,10 @@ def test_a_busy_service_is_replaced_only_once_its_peer_is_healthy(tmp_path: Path
     ("variable", "value"),
     [("NEWER_CONTAINER", "never-started"), ("FAILING_ONCE", "ps"), ("FAILING_ONCE", "inspect")],
 )
-def test_an_interrupted_replacement_or_an_error_of_docker_does_not_skip_the_wait_for_a_peer(
+def test_an_interrupted_replacement_or_a_docker_error_does_not_skip_the_wait_for_a_peer(
     variable, value, tmp_path, monkeypatch
 ):
-    monkeypatch.setenv("EWALLET_AUTH", "1")  # so that the first look is at the service to replace
+    monkeypatch.setenv("EWALLET_AUTH", "1")  # or the check of it would meet the one failure
     monkeypatch.setenv(variable, value)
     states = {"writer-2": ["starting", "healthy"]}
     assert roll(tmp_path, states, "writer-1") == ["writer-1 healthy healthy"]
@@ -97,6 +101,17 @@ def test_an_open_cluster_is_not_rolled_until_its_operator_has_chosen(tmp_path, m
     monkeypatch.setenv("EWALLET_AUTH", "0")
     (tmp_path / "chosen").mkdir()
     assert roll(tmp_path / "chosen", {}, "proxy-1")
+
+
+@pytest.mark.parametrize("command", ["ps", "inspect"])
+def test_a_docker_error_does_not_pass_for_a_cluster_with_authentication(
+    command, tmp_path, monkeypatch
+):
+    monkeypatch.delenv("EWALLET_AUTH", raising=False)
+    monkeypatch.setenv("FAILING_ONCE", command)
+    with pytest.raises(subprocess.CalledProcessError):
+        roll(tmp_path, {})
+    assert not (tmp_path / "replaced").exists()
 
 
 @pytest.mark.slow
