@@ -308,7 +308,7 @@ def _request(
     `may_exist` to get FileExistsError. For other requests, those errors say nothing of the object.
     See `client` for `window_s`.
     """
-    from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  # see `client`
+    import obstore  # noqa: PLC0415  # see `client`
 
     for name, (pattern, expected) in _FORMATS.items():
         if os.environ.get(name) and not re.fullmatch(pattern, os.environ[name], re.ASCII):
@@ -318,10 +318,10 @@ def _request(
     except BaseException as error:
         # A panic in obstore's Rust code is not an Exception, and its class can't be imported.
         is_panic = type(error).__name__ == "PanicException"
-        if not (is_panic or isinstance(error, BaseError | OSError | ValueError)):
+        if not (is_panic or isinstance(error, obstore.exceptions.BaseError | OSError | ValueError)):
             raise
         # Never chain or quote the error: a response may repeat the request's session token.
-        if may_exist and isinstance(error, AlreadyExistsError):
+        if may_exist and isinstance(error, obstore.exceptions.AlreadyExistsError):
             # obstore raises this for 409 too, by which S3 reports a concurrent request for the same
             # key. That request may fail as well, so only the object itself proves anything.
             is_conflict = "status code: 409" in str(error)
@@ -340,7 +340,9 @@ def client(bucket: str, window_s: float = 0) -> S3Store:
 
     With `window_s`, obstore retries a request for that long, instead of only a few times.
     """
-    from obstore.store import S3Store  # noqa: PLC0415  # most processes never need its 16 MB
+    # Import only the package. `from obstore.store import …` takes the two modules' import locks in
+    # the opposite order, so two threads could deadlock.
+    import obstore  # noqa: PLC0415  # most processes never need its 16 MB
 
     # obstore reads the environment itself, and would prefer an empty key to the instance's role.
     for name, value in os.environ.copy().items():
@@ -348,7 +350,7 @@ def client(bucket: str, window_s: float = 0) -> S3Store:
             os.environ.pop(name, None)
     endpoint = os.environ.get("AWS_ENDPOINT_URL", "")
     timeout = os.environ.get("AWS_TIMEOUT", _TIMEOUT)
-    return S3Store(
+    return obstore.store.S3Store(
         bucket,
         disable_bulk_delete=True,  # SeaweedFS denies it to a key that may delete only some objects
         client_options={"allow_http": endpoint.startswith("http://"), "timeout": timeout},
