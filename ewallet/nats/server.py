@@ -16,6 +16,7 @@ from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import record_version
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
+from infra.broker.stored_ends import WAITING_MARK
 from infra.runtime.memory import container_memory_bytes
 from infra.runtime.only_reader import server_name_suffix
 from infra.storage.folders import write_private
@@ -42,17 +43,21 @@ def new_nats_settings(folder: DataFolder) -> NatsSettings:
 
 
 def nats_program(
-    binary: Path, folder: DataFolder, lock: int, partitions: int
+    binary: Path, folder: DataFolder, lock: int, partitions: int, *, waits: bool = False
 ) -> tuple[Program, NatsSettings]:
     """Write a new configuration, and return the program with its settings.
 
-    The server inherits `lock`, the descriptor that `lock_folder` returned.
+    The server inherits `lock`, the descriptor that `lock_folder` returned. `waits` says that the
+    wallet waits for its backup.
     """
     record_version(binary, folder)
     settings = new_nats_settings(folder)
+    server_name = settings.server_name
+    if waits:
+        server_name += WAITING_MARK
     if partitions == 1:
-        server_name = settings.server_name + server_name_suffix(folder.root)
-        settings = replace(settings, server_name=server_name)
+        server_name += server_name_suffix(folder.root)
+    settings = replace(settings, server_name=server_name)
     write_private(folder.nats_configuration, render(settings, permissions_of_roles(partitions)))
 
     async def await_ready(_: asyncio.subprocess.Process) -> bool:

@@ -9,6 +9,7 @@ production, and `simulation.broker` in memory, for tests and simulations. Where 
     verifier         verifies a journal's hash chain while the journal is read
     high_water_mark  records a journal's newest durable frame outside the broker
     committed_end    finds out where a journal ends, for linearizable reads
+    stored_ends      finds out how far the backup has the journals, if the wallet waits for it
     archived         reads a truncated journal: first from the backup, and then from NATS
     slot_map         stores the wallet's list of partitions and its cluster version
     authentication   records that the wallet has authentication
