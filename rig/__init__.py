@@ -5,6 +5,7 @@ These run real programs:
     wallet         a wallet on this machine, as `ewallet up` runs it
     nats_cluster   nats-servers that can be killed, paused and started
     postgresql     a PostgreSQL server
+    mock_bucket    an S3 store in memory, which can be slow, hang or be down
     processes      starts programs, waits until they are ready, and always stops them
     polling        waits for a state of another process
     delay          delays the packets between hosts
