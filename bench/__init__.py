@@ -21,6 +21,7 @@ Each of the other modules is a program, such as `python -m bench.latency`. It me
     large_batches  Arrow requests of each size
     contention     what short funds and hot accounts cost a batch
     live           what subscribers of live balances cost a batch
+    backup_wait    what it costs to wait for the backup
     sharding       what partitions cost
     cluster        what three replicas cost
     scale          whether more machines carry more transfers

@@ -15,7 +15,7 @@ from msgspec import convert
 from bench.harness import machine
 from bench.harness.costs import Cost
 from bench.million.plan import LOADS
-from bench.reports import breadth, million
+from bench.reports import backup_wait, breadth, million
 from bench.reports.cluster import CLUSTER_HEAD, PaymentCost, cluster_row
 from bench.reports.comparison import PEER, Summary, outcome, ratio_with_error
 from bench.reports.estimates import LIVE_HEAD, Pairs, pairs_row
@@ -175,6 +175,11 @@ def _breadth(run: str, summaries: Sequence[breadth.Cost]) -> dict[str, str]:
     return {"breadth": "\n\n".join([run, gaps, breadth.growth_text(summaries), gains])}
 
 
+def _backup_wait(run: str, summaries: Sequence[backup_wait.Row]) -> dict[str, str]:
+    rows = markdown(backup_wait.HEAD, map(backup_wait.cells, summaries))
+    return {"backup-wait": f"{run}\n\n{rows}"}
+
+
 def _cluster(run: str, summaries: Sequence[PaymentCost]) -> dict[str, str]:
     return {"cluster": f"{run}\n\n{markdown(CLUSTER_HEAD, map(cluster_row, summaries))}"}
 
@@ -264,6 +269,7 @@ KINDS: Final = {
     "cluster": Kind(PaymentCost, _cluster),
     "contention": Kind(Cost, _contention),
     "live": Kind(Pairs, _live),
+    "backup-wait": Kind(backup_wait.Row, _backup_wait),
     "sharding": Kind(Cost, _sharding),
     "group": Kind(round_of, _group),
     "scale": Kind(Step, _scale),

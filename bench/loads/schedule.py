@@ -27,6 +27,7 @@ CONNECTIONS: Final = 256
 TIMEOUT_MS: Final = 10_000
 """The latency that is recorded for a request that was shed or left pending."""
 
+_MIX: Final = WORKLOADS["mix"].requests
 _TICK_S: Final = 0.001
 _SILENCE_S_MAX: Final = 60
 _CONTENT_LENGTH: Final = re.compile(rb"\r\nContent-Length: (\d+)")
@@ -49,13 +50,14 @@ class Latencies:
 class Mix:
     """Makes the same requests as `requests.lua`."""
 
-    def __init__(self, ids: Sequence[str]) -> None:
+    def __init__(self, ids: Sequence[str], kinds: Sequence[str] = _MIX) -> None:
         self._ids = ids
+        self._kinds = kinds
         self._rng = random.Random()  # noqa: S311  # no two loads may share a transaction id
 
     def next(self) -> tuple[str, bytes]:
         """Return a random request of the mix, after the name of its kind."""
-        kind = self._rng.choice(WORKLOADS["mix"].requests)
+        kind = self._rng.choice(self._kinds)
         return kind, self._request(kind).encode()
 
     def _request(self, kind: str) -> str:
@@ -219,10 +221,12 @@ class _Load:
         self._idle.append(connection)
 
 
-def run_schedule(base_url: str, ids: Sequence[str], schedule: Schedule) -> Latencies:
-    """Send the mix for random accounts. Raise BenchError on a wrong response."""
+def run_schedule(
+    base_url: str, ids: Sequence[str], schedule: Schedule, kinds: Sequence[str] = _MIX
+) -> Latencies:
+    """Send these kinds of request for random accounts. Raise BenchError on a wrong response."""
     cpu_before_s = time.process_time()
-    uvloop.run(_Load(Mix(ids), schedule).run(base_url))
+    uvloop.run(_Load(Mix(ids, kinds), schedule).run(base_url))
     cpu_s = time.process_time() - cpu_before_s
     count = len(schedule.latencies_ms)
     return Latencies(
