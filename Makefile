@@ -264,6 +264,11 @@ stale-reads: $(DEV)   ## try to make a cluster return an outdated balance, as ro
 disk-faults: $(DEV)   ## cut a disk's power, freeze it and fill it, as root and with FUSE, ext4, XFS and Btrfs
 	unshare --mount $(BIN)/pytest -m external tests/disks $(OPTIONS)
 
+.PHONY: lost-machine
+lost-machine: $(DEV)  ## kill wallets under load, delete their data, and check that a restore lacks nothing
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m "slow or external" tests/system/test_lost_machine.py $(OPTIONS)
+
 .PHONY: churn
 churn: $(DEV)         ## check for 30 minutes that abandoned and malformed requests don't leak a proxy's memory
 	$(BIN)/python -m tests.churn $(OPTIONS)
@@ -290,6 +295,11 @@ latency: $(DEV)       ## the rate of mixed requests that keeps the p99 under 100
 sharding: $(DEV)      ## CPU time per transfer, by number of partitions
 	$(BIN)/python -m bench.sharding
 	$(BIN)/python -m bench.document
+
+.PHONY: backup-wait
+backup-wait: $(DEV)   ## the speed and the bill with and without waiting for the backup: make backup-wait OPTIONS=lone
+	$(BIN)/python -m bench.backup_wait $(OPTIONS)
+	$(if $(OPTIONS),,$(BIN)/python -m bench.document)
 
 scale: $(DEV)         ## measure the throughput of 1, 2 and 4 groups of writers and readers, as root
 	$(BIN)/python -m bench.scale

@@ -210,6 +210,9 @@ CHECKS: Final = {
         ),
         also_covers=("tests/disks",),
     ),
+    "lost-machine": Check(
+        "make lost-machine", (_S3, _CURL), also_covers=("rig", "tests/s3", "tests/system")
+    ),
     "churn": Check("make churn", also_covers=("tests/churn",)),
     "cluster": Check(
         ".ci/run cluster",
