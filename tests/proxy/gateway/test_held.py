@@ -11,10 +11,12 @@ from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FIRST_RESEND_AFTER_MS, 
 from contracts.messages.commands import LinkedTransfer, OpenAccount, Transaction, weight_of
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
-from proxy.gateway.held import ACKNOWLEDGED_AFTER_MS, Held, HeldRequests
+from proxy.gateway.held import Held, HeldRequests
+from proxy.gateway.limits import DEFAULT_LIMITS, WAITING_LIMITS
 from tests.support.strategies import examples
 
 WAIT_MS = 10_000
+ACKNOWLEDGED_AFTER_MS = DEFAULT_LIMITS.acknowledged_after_ms
 
 
 def table(*, in_flight_max: int = 1, partitions: int = 1) -> HeldRequests[str]:
@@ -135,6 +137,17 @@ def test_a_frame_that_waits_for_other_partitions_delays_no_other() -> None:
     again = held.next_frame(0, FIRST_RESEND_AFTER_MS)
     assert again is not None
     assert {request.waiter for request in again.held} == {"slow", "next"}
+
+
+def test_a_frame_that_waits_for_a_slow_upload_delays_no_other_and_is_not_resent() -> None:
+    held = HeldRequests[str]("proxy", 1, 1, WAITING_LIMITS)
+    add(held, "first")
+    names(held)
+    add(held, "next")
+    held.tick(10)
+    assert names(held, 10) == (2, ["next"])
+    held.tick(1_500)
+    assert not held.has_work(0)
 
 
 def test_a_result_of_an_old_frame_does_not_acknowledge_the_new_one() -> None:
