@@ -9,6 +9,7 @@ whichever source they come from.
     stored       the history in a backup
     stored_cuts  the format of a backup's cuts
     activity     tells from those cuts whether a wallet is running
+    fence        ends an old wallet's timeline, so that it acknowledges nothing more
     file         the format of a backup file, and the history in one
     file_export  writes a backup file
     outboxes     a cheap check that no journal of a cut has lost its end

@@ -25,7 +25,13 @@ from infra.backup.base import Base, journal_base, read_base
 from infra.backup.cut_counter import CutCount
 from infra.backup.inventory import StoredEnd
 from infra.backup.locations import Location
-from infra.backup.succession import newest_cut_numbers, successors
+from infra.backup.succession import (
+    Closure,
+    is_confirmed,
+    newest_cut_numbers,
+    successors,
+    superseded_by,
+)
 from infra.backup.timeline import (
     BrokenSealError,
     cut_name,
@@ -87,8 +93,8 @@ class SplitPlan(Struct, frozen=True):
     frames: dict[int, bytes]
     """The frame that each new account partition adds to its parent's. Empty for a renewal."""
     api_keys: str = ""
-    """The stored list of API keys, which has only their hashes. No other cut has them, so that a
-    restore after a disaster revives no key that was revoked meanwhile.
+    """The stored list of API keys, which has only their hashes. Any other restore that may lose
+    writes gets no keys, so that it revives none that was revoked meanwhile.
     """
 
 
@@ -121,6 +127,20 @@ class Cut(Struct, frozen=True, omit_defaults=True):
     """See `infra.broker.authentication`. None before release 2.7."""
     restore: RestoreRecord | None = None
     """The record of the wallet's latest restore, as it was before the journals' ends were read."""
+    complete_in: str = ""
+    """The promise of a wallet that waits for its backup: it shows nothing beyond this cut until the
+    location with this `address_of` has a later one.
+    """
+    api_keys: str | None = None
+    """With a promise, the stored list of API keys. An incremental cut omits an unchanged one."""
+    has_waited: bool = False
+    """Whether this cut or an earlier one of its timeline has a promise."""
+    fences: tuple[int, ...] = ()
+    """The cuts that one process has stored after another's promise. Their names are never freed,
+    or that other process could create one again after a long pause, and take it for the newest.
+    """
+    closure: Closure | None = None
+    """Set if a successor has stored this cut."""
 
     @property
     def tail_names(self) -> list[str]:
@@ -170,13 +190,16 @@ class Cut(Struct, frozen=True, omit_defaults=True):
 
     def followed_by(self, increment: Cut) -> Cut:
         """Return the next cut with all its messages. This is the inverse of `since`."""
+        if increment.full_number == increment.number:  # see `replace_cut`
+            return increment
         journals = {}
         for partition, journal in increment.journals.items():
             before = self.journals[partition]
             archived = max(before.archived, journal.archived)
             messages = [*_from(archived, before.messages), *journal.messages]
             journals[partition] = replace(journal, archived=archived, messages=messages)
-        return replace(increment, journals=journals)
+        api_keys = self.api_keys if increment.api_keys is None else increment.api_keys
+        return replace(increment, journals=journals, api_keys=api_keys)
 
 
 class _MissingTailError(BrokenSealError):
@@ -185,8 +208,17 @@ class _MissingTailError(BrokenSealError):
 
 def store_cut(location: Location, cut: Cut, secret: str) -> None:
     """Store a cut. Raise FileExistsError if its number is taken, or another OSError."""
-    name = cut_name(cut.timeline, cut.number)
-    location.create(name, seal(secret, name, msgspec.msgpack.encode(cut)))
+    location.create(cut_name(cut.timeline, cut.number), sealed_cut(cut, secret))
+
+
+def replace_cut(location: Location, cut: Cut, secret: str) -> None:
+    """Replace a stored incremental cut with its full form. Raise OSError if that fails."""
+    location.replace(cut_name(cut.timeline, cut.number), sealed_cut(cut, secret))
+
+
+def sealed_cut(cut: Cut, secret: str) -> bytes:
+    """Return the content of a cut's object."""
+    return seal(secret, cut_name(cut.timeline, cut.number), msgspec.msgpack.encode(cut))
 
 
 def load_cut(location: Location, timeline: str, number: int, secret: str | None) -> Cut:
@@ -270,9 +302,13 @@ def read_cut(
     while True:
         number = numbers[-1]
         try:
-            full = number = load_cut(location, timeline, number, secret).full_number
-            cut = load_tails(location, load_cut(location, timeline, full, secret), partitions)
-            for number in range(full + 1, numbers[-1] + 1):
+            full = load_cut(location, timeline, number, secret)
+            # A copy of the location may have missed `replace_cut`, and so needs an earlier cut.
+            while full.full_number != number:
+                number = full.full_number
+                full = load_cut(location, timeline, number, secret)
+            cut = load_tails(location, full, partitions)
+            for number in range(full.number + 1, numbers[-1] + 1):
                 increment = load_cut(location, timeline, number, secret)
                 cut = cut.followed_by(load_tails(location, increment, partitions))
         except (FileNotFoundError, _MissingTailError) as error:
@@ -317,8 +353,7 @@ def choose_timeline(location: Location, wanted: str | None, secret: str | None =
         raise _no_cut_error(location)
     if wanted is not None and wanted in found:
         return wanted
-    superseded = successors(location, found, secret)
-    current = [each for each in found if each not in superseded]
+    current = current_timelines(location, found, secret)
     if wanted is None and len(current) == 1:
         return current[0]
     problem = f"no timeline {wanted}" if wanted else "several timelines"
@@ -326,6 +361,20 @@ def choose_timeline(location: Location, wanted: str | None, secret: str | None =
         f"{location} has {problem}. Name one of {', '.join(found)} with --timeline. To compare"
         f" them, run `ewallet backup status {location}`."
     )
+
+
+def current_timelines(location: Location, found: Sequence[str], secret: str | None) -> list[str]:
+    """Return those of some timelines with cuts that no other has succeeded, normally one.
+
+    Raise OSError if the location can't be read.
+    """
+    superseded = successors(location, found, secret)
+    current = [each for each in found if each not in superseded]
+    if len(current) > 1:  # of two concurrent restores, the one that lost may have stored a cut
+        unconfirmed = [each for each in current if not is_confirmed(location, each, None)]
+        lost = [each for each in unconfirmed if superseded_by(location, each, secret)]
+        current = [each for each in current if each not in lost] or current
+    return current
 
 
 def journal_messages(
@@ -365,6 +414,7 @@ def _no_cut_error(location: Location) -> FatalError:
 def _unusable_error(location: Location, problem: str) -> DamagedHistoryError:
     message = (
         f"{location}/{problem}. If the secret is right, restore that file from a copy or an earlier"
-        " version. Or move it and all later cuts away, which discards their transfers."
+        " version. Or move it and all later cuts away, which discards their transfers, and"
+        " restore with --incomplete."
     )
     return DamagedHistoryError(None, None, problem, message)

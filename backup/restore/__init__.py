@@ -5,8 +5,10 @@ there. Older frames stay in the backup, where the new journals inherit them. A s
 with one more event per partition, which says which accounts that partition keeps.
 
     point        finds the point at which to restore, and the snapshots that go with it
+    completeness decides whether the restore is lossless
     origin       describes that point in each old journal
     journals     creates the new journals
+    takeover     makes the new wallet the owner of a location, and fences the old one
     split        adds the events of a split
     file_import  converts a backup file into parts, so that it is restored like a backup
 

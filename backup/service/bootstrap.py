@@ -8,20 +8,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from backup.service.awaited_cuts import AWAITED_FOLDER_LIMITS, AWAITED_LIMITS, AwaitedCutWriter
 from backup.service.context import BackupContext, BackupSettings
-from backup.service.copier import COPY_ERRORS
+from backup.service.copier import COPY_ERRORS, describe_error
 from backup.service.copier_client import CopierError, GroupCopiers
 from backup.service.copier_messages import OWN_COPY
 from backup.service.copier_server import CopierServer
 from backup.service.cut_writer import CutLimits, CutWriter, UnsafeLocationError
 from backup.service.finish import serve_finish_requests
 from backup.service.metrics import BackupMetrics
+from backup.service.on_demand import CutsOnDemand
 from backup.service.upkeep import PartChecker, publish_snapshots
 from contracts.subjects import BACKUP_DELAY_SUBJECT
 from infra.backup.archive import in_archive_thread
 from infra.backup.locations import Folder, Location
 from infra.broker.port import Broker
 from infra.broker.slot_map import ObsoleteReleaseError
+from infra.broker.stored_ends import waits_for_backup
 from infra.runtime.connection import connect
 from infra.runtime.monitor import PROCESS_START
 from infra.runtime.ownership import check_owner, using_folder
@@ -65,6 +68,8 @@ class ProcessOptions(NamedTuple):
     """See `BackupContext`."""
     metrics_host: str
     metrics_port: int | None
+    is_awaited: bool = False
+    """See `BackupContext`."""
 
 
 async def run_backup(
@@ -98,9 +103,17 @@ async def _connected(
         concurrent_parts=min(settings.snapshot_processes, _CONCURRENT_PARTS_MAX),
         reads_in_bulk="," not in settings.nats_url,
     )
+    if options.is_awaited:
+        limits = AWAITED_FOLDER_LIMITS if isinstance(location, Folder) else AWAITED_LIMITS
     async with AsyncExitStack() as stack:
         broker = await unless_stopped(stop, connect(settings, name=name, role="writer"))
         stack.push_async_callback(broker.close)
+        is_second_service = location == archive.location and not options.is_awaited
+        if is_second_service and waits_for_backup(broker.server_name):
+            raise FatalError(
+                f"`ewallet up` runs the backup service of {location}, and another would delay its"
+                " payments. For a second copy, name another location."
+            )
 
         async def on_ready(metrics: BackupMetrics) -> None:
             if port := options.metrics_port:
@@ -117,6 +130,7 @@ async def _connected(
             limits=limits,
             stop=stop,
             on_ready=on_ready,
+            is_awaited=options.is_awaited,
             start=PROCESS_START,
         )
 
@@ -131,7 +145,7 @@ async def serve_backup(context: BackupContext) -> None:
     copiers = None
     if count := settings.copier_count:
         copiers = GroupCopiers(broker, location, secret, count, copy_id, new_id=context.new_id)
-    cuts = CutWriter(
+    cuts = (AwaitedCutWriter if context.is_awaited else CutWriter)(
         broker,
         location,
         secret,
@@ -149,8 +163,13 @@ async def serve_backup(context: BackupContext) -> None:
     count_failure = metrics.failures.labels("snapshot").inc
     await context.on_ready(metrics)
     async with cuts:
+        if isinstance(cuts, AwaitedCutWriter):
+            per_s = None if isinstance(location, Folder) else settings.cuts_per_s
+            storing = CutsOnDemand(broker, cuts, metrics, per_s).run(context.stop)
+        else:
+            storing = _store_cuts(cuts, metrics, context.stop)
         tasks = [
-            _store_cuts(cuts, metrics, context.stop),
+            storing,
             _prune(cuts, metrics),
             _limit_last_cut(context.stop),
             until_closed(broker),
@@ -256,8 +275,8 @@ async def _store_cuts(cuts: CutWriter, metrics: BackupMetrics, stop: asyncio.Eve
                 await cuts.dismiss_copiers()  # they may have stopped first
                 continue
             failures.inc()
-            if _reason(error) != logged or is_last:
-                logged = _reason(error)
+            if describe_error(error) != logged or is_last:
+                logged = describe_error(error)
                 _log.warning("The backup is falling behind: %s", logged)
             if is_last:
                 return
@@ -286,15 +305,6 @@ async def _prune(cuts: CutWriter, metrics: BackupMetrics) -> None:
                 " Allow deleting below recent/ (s3:DeleteObject). %s",
                 error,
             )
-
-
-def _reason(error: Exception) -> str:
-    """Describe an error without the name of a temporary file, which differs each time."""
-    if isinstance(error, OSError) and error.strerror:
-        return (
-            f"its folder can't be used ({error.strerror}). Check its disk, space and permissions."
-        )
-    return str(error)
 
 
 async def _limit_last_cut(stop: asyncio.Event) -> None:

@@ -41,6 +41,13 @@ class BackupSettings(FileSettings, ServerSettings):
         number(0, PARTITION_COUNT_MAX),
         default=0,
     )
+    cuts_per_s: int = setting(
+        "EWALLET_BACKUP_CUTS_PER_S",
+        "Most cuts that a wallet which waits for a bucket stores per second, on average. A lower"
+        " number lowers the bill, and delays payments.",
+        number(1, 1_000),
+        default=40,
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,6 +63,8 @@ class BackupContext:
     limits: CutLimits
     stop: asyncio.Event
     on_ready: Callable[[BackupMetrics], Awaitable[None]]
+    is_awaited: bool = False
+    """Whether this is the service for whose cuts the wallet waits. It has no copiers."""
     start: ProcessStart | None = None
     """Where and when this process started, for the metrics. None in the simulation."""
     now_ms: Callable[[], int] = unix_ms

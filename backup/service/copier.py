@@ -55,6 +55,15 @@ FatalError is among them because a NATS server that lags can make a sound journa
 """
 
 
+def describe_error(error: Exception) -> str:
+    """Describe one of COPY_ERRORS without the name of a temporary file, which differs each time."""
+    if isinstance(error, OSError) and error.strerror:
+        return (
+            f"its folder can't be used ({error.strerror}). Check its disk, space and permissions."
+        )
+    return str(error)
+
+
 class PartEnds:
     """Remembers each journal's resume point, so that a retry doesn't download its part again."""
 
@@ -120,16 +129,22 @@ class _PausableConsumer:
         self._stream = stream
         self._last = after
         self._open: tuple[Consumer, AsyncIterator[list[StoredMessage]]] | None = None
+        self.has_read_archive = False
+
+    @property
+    def backlog(self) -> int:
+        return self._open[0].backlog if self._open else 0
 
     async def read(self) -> Sequence[StoredMessage]:
         if self._open is None:
             consumer = await self._broker.consume(self._stream, after=self._last)
             self._open = consumer, aiter(consumer)
-        _, chunks = self._open
+        consumer, chunks = self._open
         messages = await anext(chunks, None)
         if messages is None:
             raise BrokerError("the journal's consumer was closed")
         self._last = messages[-1]
+        self.has_read_archive |= consumer.reads_archive
         return messages
 
     async def pause(self) -> None:
@@ -158,6 +173,8 @@ class _Tail:
         """They end with the last frame that was taken."""
         self.byte_count = 0
         self._archived = archived
+        self._unstored: deque[list[StoredMessage]] = deque()
+        """The parts that are being stored, oldest first."""
         self._received: deque[StoredMessage] = deque()
         after = None
         if archived:
@@ -174,15 +191,22 @@ class _Tail:
             self.messages.append(message)
             self.byte_count += len(message.data)
 
-    def begin_part(self) -> None:
-        """Drop the messages, which have been stored as a part."""
-        self._archived = self.messages[-1]
+    def end_part(self) -> list[StoredMessage]:
+        """Return the messages as a part. Cuts have them too, until `note_part_stored`."""
+        self._unstored.append(self.messages)
         self.messages = []
         self.byte_count = 0
+        return self._unstored[-1]
+
+    def note_part_stored(self) -> None:
+        """Drop the messages of the oldest part that was being stored."""
+        self._archived = self._unstored.popleft()[-1]
 
     def cut(self) -> JournalCut:
         """Return the journal's present end."""
-        messages = [self._archived, *self.messages] if self._archived else list(self.messages)
+        messages = [self._archived] if self._archived else []
+        for each in (*self._unstored, self.messages):
+            messages += each
         return JournalCut(
             self.name,
             self.reader.tip,
@@ -215,18 +239,25 @@ class JournalCopier:
         tails: dict[int, _Tail],
         *,
         concurrent_parts: int,
+        is_awaited: bool,
         on_progress: Callable[[], None],
         new_id: IdSource,
     ) -> None:
         self._broker = broker
         self._target = target
         self._tails = tails
-        self._concurrent_parts = concurrent_parts
+        self._concurrent_parts = len(tails) + 1 if is_awaited else concurrent_parts
+        self._is_awaited = is_awaited
         self._on_progress = on_progress
         self._new_id = new_id
         self._storing: dict[str, asyncio.Task[None]] = {}
         """Journal → the task that stores its latest part, oldest first."""
         self._anchored: dict[int, Tip] = {}
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether frames are known to have arrived since the last round."""
+        return any(tail.consumer.backlog or tail.reader.head for tail in self._tails.values())
 
     async def read(self, round_: Round) -> Growth:
         """See Copier."""
@@ -238,17 +269,18 @@ class JournalCopier:
             tail = self._tails[reader.partition]
             # A part is permanent, so it waits until the next frame vouches for its last one.
             if self._target.is_full(len(tail.messages), tail.byte_count):
-                await self._begin_store(tail.name, tail.messages)
-                tail.begin_part()
+                await self._begin_store(tail)
             tail.take()
             self._on_progress()
         return growth
 
     async def finish(self, idle_until_ms: int) -> Ends | None:
         """See Copier."""
-        await asyncio.gather(*self._storing.values())  # a cut comes after its parts
-        self._storing.clear()
-        if not all([await self._is_anchored(tail.reader) for tail in self._tails.values()]):
+        for journal, task in list(self._storing.items()):
+            if task.done() or not self._is_awaited:  # otherwise the cut has the part's messages
+                await task
+                del self._storing[journal]
+        if not all([await self._is_anchored(tail) for tail in self._tails.values()]):
             return None
         complete_ms = min(
             tail.reader.complete_ms(idle_until_ms)
@@ -279,26 +311,32 @@ class JournalCopier:
                 raise BrokerError(f"The journal {tail.name} was replaced by {extent.archived_as}")
             tail.reader.extend_to(extent)
 
-    async def _is_anchored(self, reader: JournalReader) -> bool:
+    async def _is_anchored(self, tail: _Tail) -> bool:
         """Return whether NATS vouches for a tip. One that only parts lead to may be forged."""
+        reader = tail.reader
+        is_live = reader.partition in self._anchored and not tail.consumer.has_read_archive
+        if self._is_awaited and is_live:
+            return True  # every frame since an anchored one has come from the only NATS server
         if self._anchored.get(reader.partition) != reader.tip:
             if not await reader.is_anchored(self._broker):
                 return False
             self._anchored[reader.partition] = reader.tip
         return True
 
-    async def _begin_store(self, journal: str, part: Sequence[StoredMessage]) -> None:
+    async def _begin_store(self, tail: _Tail) -> None:
         """Store a part in the background. Return once there is capacity for another."""
+        journal = tail.name
         if journal in self._storing:  # a crash must leave no hole before a journal's last part
             await self._storing.pop(journal)
-        self._storing[journal] = spawn(self._store(journal, part), expected=COPY_ERRORS)
+        self._storing[journal] = spawn(self._store(tail, tail.end_part()), expected=COPY_ERRORS)
         if len(self._storing) >= self._concurrent_parts:
             oldest = next(iter(self._storing))
             await self._storing.pop(oldest)
 
-    async def _store(self, journal: str, part: Sequence[StoredMessage]) -> None:
-        await in_archive_thread(self._target.store, journal, part)
-        _log.info("%s is copied up to stream sequence %s", journal, part[-1].sequence)
+    async def _store(self, tail: _Tail, part: Sequence[StoredMessage]) -> None:
+        await in_archive_thread(self._target.store, tail.name, part)
+        tail.note_part_stored()
+        _log.info("%s is copied up to stream sequence %s", tail.name, part[-1].sequence)
 
 
 @asynccontextmanager
@@ -312,6 +350,7 @@ async def journal_copier(
     secret: str,
     part_ends: PartEnds,
     concurrent_parts: int = 1,
+    is_awaited: bool = False,
     on_progress: Callable[[], None] = lambda: None,
     new_id: IdSource,
 ) -> AsyncIterator[JournalCopier]:
@@ -319,7 +358,8 @@ async def journal_copier(
 
     `source` is the wallet's own archive, whose parts are copied without a replay, from its base
     on. The journals must reach the high-water marks in `data_dir`. `on_progress` is called, from
-    any thread, whenever a journal is opened, or a frame or part is copied.
+    any thread, whenever a journal is opened, or a frame or part is copied. If the copier
+    `is_awaited` by payments, it doesn't wait for a part until its journal has filled the next one.
     """
     base = None
     if source and source.location != target.location:
@@ -352,6 +392,7 @@ async def journal_copier(
             target,
             tails,
             concurrent_parts=concurrent_parts,
+            is_awaited=is_awaited,
             on_progress=on_progress,
             new_id=new_id,
         )

@@ -11,10 +11,11 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, Self
+from typing import ClassVar, Final, NamedTuple, Self
 
 from msgspec.structs import replace
 
+from backup.history.fence import close_predecessors
 from backup.history.stored_cuts import IDLE_CUT_MS, Cut, SplitPlan, load_cut, store_cut
 from backup.service.copier import (
     COPY_ERRORS,
@@ -34,7 +35,16 @@ from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
 from infra.backup.cut_counter import CutCount, CutCounter
 from infra.backup.locations import Bucket, Location, existing
-from infra.backup.succession import confirm, superseded_by, why_foreign, why_stale, why_superseded
+from infra.backup.succession import (
+    closed_message,
+    closer_of,
+    confirm,
+    is_confirmed,
+    superseded_by,
+    why_foreign,
+    why_stale,
+    why_superseded,
+)
 from infra.backup.timeline import (
     CUT_NUMBER_MAX,
     BrokenSealError,
@@ -95,6 +105,8 @@ class CutLimits(NamedTuple):
     """Whether to stop consuming between cuts. That saves a wake-up per frame, but takes a new
     consumer per cut, which in a cluster is a write to the Raft log.
     """
+    resend_s: float | None = None
+    """If payments wait for a cut, its upload is sent again after this long."""
 
 
 _LIMITS: Final = CutLimits()
@@ -135,6 +147,9 @@ def check_may_store(location: Location, journal: str, secret: str) -> None:
 
 class CutWriter:
     """Stores the cuts of one wallet in one location. Use it as an async context manager."""
+
+    _is_awaited: ClassVar[bool] = False
+    """Whether payments wait for the cuts. See `backup.service.awaited_cuts`."""
 
     def __init__(
         self,
@@ -191,6 +206,9 @@ class CutWriter:
         """By the number of a recently superseded full cut, until when a restore may read it."""
         self._oldest_kept = 0
         """The number of the cut before which `prune` may delete, or 0 if it has nothing to do."""
+        self._has_waited = self._is_awaited
+        self._fences: tuple[int, ...] = ()
+        """Those of the next cut."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -264,7 +282,7 @@ class CutWriter:
         self._has_probed = True
 
     async def _advance(self) -> bool:
-        slots = await read_slot_map(self._broker)
+        slots = await self._read_slots()
         if self._copier is None:
             await self._find_timeline()
         is_listing_recent = self._listed_ms <= self._now_ms() < self._next_listing_ms
@@ -274,10 +292,35 @@ class CutWriter:
         if self._copier is None:
             await self._check_start()
             self._copier = await self._open_copier(slots, number)
+        cut = await self._with_split(await self._take_cut(self._copier, slots, number))
+        if self.cut:
+            self._check_extends(cut, self.cut)
+        is_idle = self.cut is not None and cut.tips == self.cut.tips
+        if not is_idle:
+            self._next_listing_ms = self._listed_ms + self._limits.listing_ms
+            is_listing_due = cut.taken_ms >= self._next_listing_ms
+            if unlisted and is_listing_due:  # the full cut may have vanished during a long silence
+                return await self._advance()
+        if self._is_due(cut):
+            try:
+                await self._store(cut)
+            except FileExistsError:
+                self._next_listing_ms = 0
+                return False
+        self.covered_ms = cut.taken_ms
+        return True
+
+    async def _read_slots(self) -> SlotMap:
+        return await read_slot_map(self._broker)
+
+    async def _take_cut(
+        self, copier: JournalCopier | GroupCopiers, slots: SlotMap, number: int
+    ) -> Cut:
+        """Read the journals up to the present, and return their full cut."""
         taken_ms = self._now_ms()
         restore = await read_restore_record(self._broker)  # if finished, the ends have its repeats
-        ends = await self._copy(self._copier, taken_ms - _IN_FLIGHT_MS)
-        cut = Cut(
+        ends = await self._copy(copier, taken_ms)
+        return Cut(
             number,
             full_number=number,
             slots=slots,
@@ -289,28 +332,11 @@ class CutWriter:
             has_authentication=await has_authentication(self._broker),
             restore=restore,
         )
-        cut = await self._with_split(cut)
-        if self.cut:
-            self._check_extends(cut, self.cut)
-        is_idle = self.cut is not None and cut.tips == self.cut.tips
-        if not is_idle:
-            self._next_listing_ms = self._listed_ms + self._limits.listing_ms
-            is_listing_due = taken_ms >= self._next_listing_ms
-            if unlisted and is_listing_due:  # the full cut may have vanished during a long silence
-                return await self._advance()
-        if self._is_due(cut):
-            try:
-                await self._store(cut)
-            except FileExistsError:
-                self._next_listing_ms = 0
-                return False
-        self.covered_ms = taken_ms
-        return True
 
-    async def _copy(self, copier: JournalCopier | GroupCopiers, idle_until_ms: int) -> Ends:
+    async def _copy(self, copier: JournalCopier | GroupCopiers, taken_ms: int) -> Ends:
         if isinstance(copier, GroupCopiers):
             copier.note_stored(self.cut, self.loss_count)
-        ends = await copy_to_cut(copier, idle_until_ms)
+        ends = await copy_to_cut(copier, taken_ms - _IN_FLIGHT_MS)
         if isinstance(copier, JournalCopier) and self._limits.reads_in_bulk:
             await copier.pause()
         return ends
@@ -338,6 +364,7 @@ class CutWriter:
             secret=self._secret,
             part_ends=self._part_ends,
             concurrent_parts=self._limits.concurrent_parts,
+            is_awaited=self._is_awaited,
             new_id=self._new_id,
             on_progress=self._stall.note_progress,
         )
@@ -383,6 +410,8 @@ class CutWriter:
             self._kept_until_ms = {}
             self._oldest_kept = 0
             self._tails = set()
+            self._has_waited = self._is_awaited
+            self._fences = ()
             self.cut = None
 
     async def _find_newest_cut(self) -> int:
@@ -436,9 +465,15 @@ class CutWriter:
         """Build on the newest of these cuts, unless it is unusable or ahead of this wallet."""
         cut, is_usable = await in_archive_thread(self._load_newest, numbers)
         if cut:
+            await self._check_not_closed(cut)
             await self._check_nats_has(cut)
         if cut and is_usable:
             await self._check_count(cut)
+        if cut and cut.has_waited:
+            self._has_waited = True
+            # The author of a promise trusts its next number without a listing.
+            fence = (cut.number + 1,) if cut.complete_in else ()
+            self._fences = tuple(sorted({*self._fences, *cut.fences, *fence}))
         self.cut = cut if is_usable else None
         if self.cut:
             self.covered_ms = max(self.covered_ms, self.cut.taken_ms)
@@ -461,6 +496,12 @@ class CutWriter:
             with suppress(BrokenSealError):
                 return load_cut(self._location, self._timeline, number, None), False
         return None, False
+
+    async def _check_not_closed(self, cut: Cut) -> None:
+        """Heed a closure whatever its secret, because a restore may have lost this wallet's."""
+        location = self._location
+        if successor := await in_archive_thread(closer_of, location, cut.timeline, cut.closure):
+            raise FatalError(closed_message(location, successor))
 
     async def _check_nats_has(self, cut: Cut) -> None:
         for partition, journal in cut.journals.items():
@@ -494,32 +535,56 @@ class CutWriter:
         return cut.tips != previous.tips
 
     async def _store(self, cut: Cut) -> None:
+        location = self._location
         if cut.number == 1:  # it puts the timeline's claim into effect
-            reason = await in_archive_thread(why_stale, self._location, cut.timeline, self._secret)
-            if reason:
+            if reason := await in_archive_thread(why_stale, location, cut.timeline, self._secret):
                 raise FatalError(reason)
+            await in_archive_thread(self._close_predecessors, is_final=False)
         previous = self.cut
         if previous and self._may_build_on(previous):
-            cut = replace(cut.since(previous), full_number=previous.full_number)
+            cut = self._increment(cut, previous)
+        is_full = cut.full_number == cut.number
         if isinstance(self._copier, GroupCopiers):
-            builds_on = None if cut.full_number == cut.number else previous
-            cut = replace(cut, tails=await self._copier.store_tails(cut, builds_on))
+            tails = await self._copier.store_tails(cut, None if is_full else previous)
+            cut = replace(cut, tails=tails)
             await self._check_tails(cut, self._copier)
-        cut = replace(cut, count=await self._next_count())
-        await in_archive_thread(store_cut, self._location, cut, self._secret)
+        count = await self._next_count(cut)
+        cut = replace(cut, count=count, has_waited=self._has_waited, fences=self._fences)
+        await self._upload(cut)
         self.cut = cut
         self._note_tails(cut)
-        if cut.full_number == cut.number:
-            # The earlier cuts are superseded now, even if `confirm` fails.
-            self._note_superseded(previous.full_number if previous else 0, cut.taken_ms)
-            await in_archive_thread(confirm, self._location, cut.timeline, self._secret)
-            self._needs_full_cut = False
+
+        earlier_full = previous.full_number if previous else 0
+        if cut.full_number != earlier_full:
+            # The earlier cuts are superseded now, even if `_take_effect` fails.
+            self._note_superseded(earlier_full, cut.taken_ms)
+            if is_full:
+                self._needs_full_cut = True
+                await in_archive_thread(self._take_effect)
+                self._needs_full_cut = False
             self._increment_bytes = 0
             self._oldest_kept = min(self._kept_until_ms)
-        else:
+        if not is_full:
             for journal in cut.journals.values():
                 self._increment_bytes += sum(len(each.data) for each in journal.messages)
             self._increment_bytes += sum(each.size_bytes for each in cut.tails)
+
+    def _increment(self, cut: Cut, previous: Cut) -> Cut:
+        return replace(cut.since(previous), full_number=previous.full_number)
+
+    async def _upload(self, cut: Cut) -> None:
+        await in_archive_thread(store_cut, self._location, cut, self._secret)
+
+    def _close_predecessors(self, *, is_final: bool) -> None:
+        close_predecessors(self._location, self._timeline, self._secret, is_final=is_final)
+
+    def _take_effect(self) -> None:
+        """Replace the timelines that this one has claimed, now that it can be restored. Blocks."""
+        location = self._location
+        has_claim = bool(superseded_by(location, self._timeline, self._secret))
+        if has_claim and not is_confirmed(location, self._timeline, self._secret):
+            self._close_predecessors(is_final=True)
+            confirm(location, self._timeline, self._secret)
 
     def _note_superseded(self, full_number: int, now_ms: int) -> None:
         kept = {n: until_ms for n, until_ms in self._kept_until_ms.items() if until_ms > now_ms}
@@ -543,18 +608,22 @@ class CutWriter:
         if cut.tails:
             self._has_seen_tails = True
 
-    async def _next_count(self) -> CutCount | None:
+    async def _next_count(self, cut: Cut) -> CutCount | None:  # noqa: ARG002  # for subclasses
         if self._counter and (count := await in_archive_thread(self._counter.increment)):
             return count
         return self.cut.count if self.cut else None
 
     def _may_build_on(self, previous: Cut) -> bool:
-        increment_count = previous.number - previous.full_number
-        if self._needs_full_cut or increment_count >= self._limits.increments:
-            return False
-        if len(self._tails) >= self._limits.tails:
-            return False
-        return self._increment_bytes < self._limits.increment_bytes * len(previous.journals)
+        return not self._needs_full_cut and self._increments_used(previous) < 1
+
+    def _increments_used(self, cut: Cut) -> float:
+        """Return the largest share of a limit that the increments since a full cut have used."""
+        limits = self._limits
+        return max(
+            (cut.number - cut.full_number) / limits.increments,
+            len(self._tails) / limits.tails,
+            self._increment_bytes / (limits.increment_bytes * len(cut.journals)),
+        )
 
     async def _close_copier(self) -> None:
         self._copier = None

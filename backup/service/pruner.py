@@ -19,15 +19,16 @@ from infra.backup.timeline import (
 from infra.storage.daemon_threads import DaemonThreads
 
 _CONCURRENT_DELETIONS: Final = 8
-"""Each copier stores a tail a second. At 30 ms a deletion, this is enough for about 250 copiers."""
+"""At 30 ms a deletion, this is enough for about 250 cuts or tails a second."""
 _in_pruner_thread: Final = DaemonThreads(_CONCURRENT_DELETIONS, "pruner").run
 """Deletions have their own threads, so that they don't delay new cuts in the archive's."""
+_FENCE: Final = b"This cut is superseded. Its name fences a backup service, so don't delete it.\n"
 
 
 async def prune_cuts(
     location: Location, newest: Cut, oldest_kept: int, *, has_tails: bool, bookmark_step: int
 ) -> None:
-    """Delete the cuts before number `oldest_kept`, which is at least 2.
+    """Delete the cuts before number `oldest_kept`, which is at least 2. Fences only shrink.
 
     The bookmark moves only by `bookmark_step` cuts or more, because a bucket keeps its versions.
 
@@ -35,13 +36,17 @@ async def prune_cuts(
     """
     timeline = newest.timeline
     # Without the permission, fail before a listing that would grow for ever.
-    await in_archive_thread(location.delete, cut_name(timeline, oldest_kept - 1))
+    if oldest_kept - 1 not in newest.fences:
+        await in_archive_thread(location.delete, cut_name(timeline, oldest_kept - 1))
     bookmark = await in_archive_thread(read_bookmark, location, timeline)
     is_plausible = 0 < bookmark.oldest_kept <= oldest_kept
     pruned = bookmark.oldest_kept - 1 if is_plausible else 0
-    for number in await in_archive_thread(cut_numbers, location, timeline, pruned):
-        if number < oldest_kept:
-            await in_archive_thread(location.delete, cut_name(timeline, number))
+    listed = await in_archive_thread(cut_numbers, location, timeline, pruned)
+    superseded = {number for number in listed if number < oldest_kept}
+    for number in sorted(superseded.intersection(newest.fences)):
+        await in_archive_thread(location.replace, cut_name(timeline, number), _FENCE)
+    deletable = sorted(superseded.difference(newest.fences))
+    await _delete_concurrently(location, [cut_name(timeline, number) for number in deletable])
     if has_tails:
         tails = await in_archive_thread(tail_names, location, timeline, pruned)
         first_kept = tail_name(timeline, oldest_kept)

@@ -166,7 +166,7 @@ def _builders(context: BackupContext) -> Iterator[list[Builder]]:
     _, secret = context.settings.required_backup()
     builder = SnapshotBuilder(SnapshotStore(context.location, secret), _snapshot_folder(context))
     count = context.settings.snapshot_processes
-    if count == 1:
+    if count == 1 and not context.is_awaited:  # or payments would wait for a snapshot
         yield [builder]  # a child would cost a small wallet the memory of another interpreter
         return
     with ExitStack() as stack:

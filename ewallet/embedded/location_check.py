@@ -9,7 +9,8 @@
 | has the backup, and fails to store in an outage or when full     | LAGGING    |
 | otherwise                                                        | PASSED     |
 
-Only the first two rows end `ewallet up`. The others may change while it waits.
+Only the first two rows end `ewallet up`. The others may change while it waits. A wallet that waits
+for its backup can't lag, so that case is UNCHECKED too.
 """
 
 import asyncio
@@ -51,7 +52,7 @@ class LocationCheck:
     """The check of one data folder against its named location. It logs why it has not passed."""
 
     def __init__(
-        self, archive: Archive, secret: str, data_dir: Path, *, accepts_empty: bool
+        self, archive: Archive, secret: str, data_dir: Path, *, accepts_empty: bool, may_lag: bool
     ) -> None:
         """With `accepts_empty`, a location that has lost this folder's cuts counts as a new one."""
         self.is_on_data_disk = False
@@ -60,6 +61,7 @@ class LocationCheck:
         self._location = archive.location
         self._secret = secret
         self._data_dir = data_dir
+        self._may_lag = may_lag
         self._divergence = DivergenceCheck(
             archive.location, secret, data_dir, accepts_empty=accepts_empty
         )
@@ -125,7 +127,8 @@ class LocationCheck:
             raise FatalError(f"The backup can't be stored: {error}.") from None
         except (FatalError, OSError) as error:
             self._report(f"The backup can't be stored: {self._describe(error)}.")
-            return Result.LAGGING if has_backup and _is_outage(error) else Result.UNCHECKED
+            is_lagging = self._may_lag and has_backup and _is_outage(error)
+            return Result.LAGGING if is_lagging else Result.UNCHECKED
         return Result.PASSED
 
     def _probe(self) -> None:

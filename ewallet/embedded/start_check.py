@@ -21,6 +21,7 @@ from contracts.partitions import all_partitions
 from contracts.subjects import SLOT_MAP_SUBJECT, status_subject
 from contracts.versions import OLDEST_COMPATIBLE
 from ewallet.embedded.location_check import LocationCheck, Result
+from ewallet.embedded.promise import Promise
 from ewallet.host.error_boundary import ErrorBoundary
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.reader_consumers import serve_reader_consumers
@@ -48,6 +49,7 @@ class StartCheck:
         location: LocationCheck | None,
         connect: Callable[[], Awaitable[NatsBroker]],
         finalize: Callable[[], Awaitable[None]],
+        promise: Promise,
         *,
         partition_count: int,
         is_waived: bool,
@@ -64,6 +66,7 @@ class StartCheck:
         self._location = location
         self._connect = connect
         self._finalize = finalize
+        self._promise = promise
         self._partition_count = partition_count
         self._is_waived = is_waived
         self._has_begun = asyncio.Event()
@@ -81,7 +84,10 @@ class StartCheck:
         if not self.may_pay.is_set():
             _LOG.warning("%s", _WAITING)
         elif self._result is Result.UNCHECKED:
-            _LOG.warning("The wallet pays unchecked, as --skip-backup-check allows.")
+            _LOG.warning(
+                "The wallet pays unchecked, as --skip-backup-check allows. A restore can't detect"
+                " that, so add --incomplete to one until the backup works again."
+            )
         while not (self.may_pay.is_set() or self._can_run_unfinalized):
             await self._advance_later()
         self._has_begun.set()
@@ -129,18 +135,23 @@ class StartCheck:
         self.may_pay.set()
 
     async def _attempt(self) -> None:
-        if self._location is None:
-            self._result = Result.PASSED
-            return
+        self._result = Result.UNCHECKED
         broker = await self._connect()
+        try:
+            result = await self._check_location(broker)
+            may_go_on = result is not Result.UNCHECKED or self._is_waived
+            if may_go_on and await self._promise.settle(broker):
+                self._result = result
+        finally:
+            await broker.close()
+
+    async def _check_location(self, broker: NatsBroker) -> Result:
         try:
             if await broker.value(SLOT_MAP_SUBJECT) is not None:
                 self._can_run_unfinalized = await read_cluster_version(broker) >= OLDEST_COMPATIBLE
-            self._result = await self._location.attempt(broker)
+            return await self._location.attempt(broker) if self._location else Result.PASSED
         except FatalBrokerError:  # the services must start, to report why they can't run
-            self._result = Result.PASSED
-        finally:
-            await broker.close()
+            return Result.PASSED
 
     async def _stand_in_for_writers(self, stack: AsyncExitStack) -> None:
         """Tell the proxies why payments wait, and let readers consume, until `stack` closes."""

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Struct
 
 from contracts.subjects import STORED_SUBJECT
-from infra.broker.port import Broker
+from infra.broker.port import Broker, BrokerError
 
 WAITING_MARK: Final = "-waits-for-backup"
 """Part of the NATS server's name, from which every client learns that the wallet waits."""
@@ -63,4 +63,6 @@ async def request_stored(broker: Broker, wanted: Wanted) -> StoredEnds:
     """Ask the backup service. Raise BrokerError if it is absent, or has stored no cut yet."""
     request = msgspec.msgpack.encode(wanted)
     response = await broker.request(STORED_SUBJECT, request, timeout_s=2 * HELD_S_MAX)
+    if not response:
+        raise BrokerError("The backup service has stored no cut yet")
     return _DECODER.decode(response)

@@ -1,8 +1,9 @@
 """Detects a wallet that its backup has left behind, such as a disk's clone or earlier snapshot.
 
-The only evidence is an authentic cut of the wallet's timeline. Either it has events that NATS
-lacks, or another copy of the data folder has counted it (`infra.backup.cut_counter`). A location
-whose cuts are all missing proves nothing, because a disk that isn't mounted looks the same.
+The only evidence is an authentic cut of the wallet's timeline. It has events that NATS lacks, or
+another copy of the data folder has counted it (`infra.backup.cut_counter`), or it closes the
+timeline. A location whose cuts are all missing proves nothing, because a disk that isn't mounted
+looks the same.
 """
 
 import asyncio
@@ -18,6 +19,8 @@ from infra.backup.cut_counter import CutCounter
 from infra.backup.locations import Location, check_mounted
 from infra.backup.succession import (
     CutEnds,
+    closed_message,
+    closer_of,
     newest_cut_numbers,
     read_cut_ends,
     superseded_by,
@@ -149,9 +152,12 @@ async def why_left_behind(
             cut = await in_archive_thread(
                 read_cut_ends, location, timeline, number, secret, cut_bytes_max
             )
-            if cut is not None:
-                is_behind = await _is_behind(broker, location, cut, data_dir, only)
-                return left_behind_message(location) if is_behind else ""
+            if cut is None:
+                continue
+            if successor := await in_archive_thread(closer_of, location, timeline, cut.closure):
+                return closed_message(location, successor)
+            is_behind = await _is_behind(broker, location, cut, data_dir, only)
+            return left_behind_message(location) if is_behind else ""
     if data_dir is not None and CutCounter(data_dir, location).is_awaited:
         return await why_emptied(broker, location, data_dir)
     return ""

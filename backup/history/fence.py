@@ -1,0 +1,145 @@
+"""The fence: a new wallet ends an old timeline by taking the number of its next cut.
+
+A wallet that waits for its backup shows nothing new before it has created that cut. So from then on
+it acknowledges nothing, even if it is paused or cut off and never learns why.
+
+    old timeline   … 41 │ 42 closed by B │                 43 closed by B, final
+    new timeline B       restore            first cut ─▶   only now B shows anything
+
+The closing cuts have no messages. Of two restores, the one that closes last may start. The final
+cut follows the new wallet's first, so the wallet that wins can always be restored. A split has no
+restore, and closes its parent just before its first cut.
+
+A timeline that has never waited is not closed: its wallet would pay on, only without a backup. All
+calls block, and raise OSError if the location can't be used.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from backup.history.stored_cuts import Cut, load_cut, store_cut
+from infra.backup.locations import Location
+from infra.backup.succession import (
+    Closure,
+    closer_of,
+    newest_cut_numbers,
+    outrun_message,
+    overtaken_message,
+    superseded_by,
+)
+from infra.backup.timeline import BrokenSealError, cut_numbers
+from infra.runtime.process import FatalError
+
+
+class Head(NamedTuple):
+    """The newest cut of a timeline that has waited for its backup."""
+
+    cut: Cut
+    secret: str
+    """The one that seals the cut, or "" if that is unknown. A forgery must not become authentic."""
+
+
+def read_head(location: Location, timeline: str, secret: str) -> Head | None:
+    """Return None if a timeline has never waited, or if its newest cut is damaged."""
+    for number in newest_cut_numbers(location, timeline, secret)[-1:]:
+        for known in (secret, ""):
+            with suppress(BrokenSealError):
+                cut = load_cut(location, timeline, number, known or None)
+                return Head(cut, known) if cut.has_waited else None
+    return None
+
+
+def read_heads(location: Location, timelines: Iterable[str], secret: str) -> list[Head]:
+    """Return the heads that a restore must close, oldest first."""
+    heads = (read_head(location, each, secret) for each in sorted(timelines, key=int))
+    return [head for head in heads if head and not _is_closed_for_good(location, head.cut)]
+
+
+def is_newest(location: Location, cut: Cut) -> bool:
+    """Return whether a cut that was just created counts.
+
+    If its author was paused, the number may have been used and pruned meanwhile.
+    """
+    return not cut_numbers(location, cut.timeline, after=cut.number)
+
+
+def close(location: Location, head: Head, successor: str) -> None:
+    """Close a timeline for a restored one, which has claimed it.
+
+    The promise stays, because the successor shows nothing yet. Raise FatalError unless `head` is
+    still the newest cut.
+    """
+    if not _append(location, head, Closure(successor), head.cut.complete_in):
+        raise gone_on_error(location)
+
+
+def gone_on_error(location: Location) -> FatalError:
+    """Return the error of a restore that has read a cut which is no longer the newest."""
+    return FatalError(
+        f"The wallet of {location} has run since this restore began, or another restore has taken"
+        " the location over. Stop that wallet, and restore again, into a new data folder or empty"
+        " servers."
+    )
+
+
+def close_predecessors(location: Location, timeline: str, secret: str, *, is_final: bool) -> None:
+    """Close the timelines that a new one has claimed, unless it has already.
+
+    Once that `is_final`, no other restore can start from them, and they no longer count as
+    complete. Raise FatalError if one has run since the claim, or has another successor.
+    """
+    lengths = superseded_by(location, timeline, secret)
+    for old in sorted(lengths, key=int):
+        while head := read_head(location, old, secret):
+            cut = head.cut
+            closer = closer_of(location, old, cut.closure)
+            if closer and closer != timeline and closer not in lengths:
+                raise FatalError(overtaken_message(location, closer))
+            if _is_closed_for_good(location, cut) or (closer == timeline and not is_final):
+                break
+            if head.secret and cut.length > lengths[old]:
+                raise FatalError(outrun_message(location, old))
+            promise = "" if is_final else cut.complete_in
+            if _append(location, head, Closure(timeline, is_final), promise):
+                break
+
+
+def withdraw_promise(location: Location, timeline: str, secret: str) -> None:
+    """Make sure that no restore takes a location for complete, before its wallet stops waiting.
+
+    Raise FatalError if a restore has closed the timeline.
+    """
+    while head := read_head(location, timeline, secret):
+        if closer_of(location, timeline, head.cut.closure):
+            raise FatalError(f"A restore has just taken {location} over, so this wallet stops.")
+        if not head.cut.complete_in or _append(location, head, None, ""):
+            return
+    if not cut_numbers(location, timeline):  # a restore would read its predecessor
+        close_predecessors(location, timeline, secret, is_final=True)
+
+
+def _is_closed_for_good(location: Location, cut: Cut) -> bool:
+    is_final = cut.closure is not None and cut.closure.is_final
+    return is_final and bool(closer_of(location, cut.timeline, cut.closure))
+
+
+def _append(location: Location, head: Head, closure: Closure | None, complete_in: str) -> bool:
+    """Store a cut without messages after a head. Return False if that is no longer the newest."""
+    number = head.cut.number + 1
+    cut = replace(
+        head.cut.since(head.cut),
+        number=number,
+        tails=(),
+        complete_in=complete_in,
+        api_keys=None,
+        fences=(*head.cut.fences, number),
+        closure=closure,
+    )
+    try:
+        store_cut(location, cut, head.secret)
+    except FileExistsError:
+        return False
+    return is_newest(location, cut)

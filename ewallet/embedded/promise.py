@@ -1,0 +1,117 @@
+"""Keeps a location's promise true when a wallet starts or stops waiting for it.
+
+A waiting wallet's cuts promise that they have all that it has shown. Suppose that the wallet is
+then started with another location, or without waiting. A restore from the old location would still
+claim to be lossless. So the data folder remembers the promise, and the wallet doesn't pay until it
+has withdrawn it.
+"""
+
+import asyncio
+import logging
+from pathlib import Path
+from typing import Final
+
+from backup.history.fence import withdraw_promise
+from contracts.subjects import SLOT_MAP_SUBJECT
+from ewallet.host.data_folder import DataFolder
+from infra.backup.archive import in_archive_thread
+from infra.backup.locations import Folder, Location, address_of, location_at
+from infra.backup.timeline import timelines
+from infra.broker.port import Broker
+from infra.recovery.backup_check import wallet_timeline
+from infra.recovery.divergence import FIRST_ATTEMPT_S_MAX, why_left_behind
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import sync_folder
+from infra.storage.folders import write_private
+from infra.storage.paths import exists
+from infra.storage.s3 import SCHEME, S3Path
+
+_LOG = logging.getLogger("ewallet")
+
+_FIRST_WAIT: Final = (
+    "Payments now wait until %s has them, so losing this machine loses none. They stop while that"
+    " location is unavailable. A bucket gets an upload per payment, up to EWALLET_BACKUP_CUTS_PER_S"
+    " a second: on Amazon S3, about $13 a month at one payment a second, and at most about $530 by"
+    " default. EWALLET_BACKUP_WAIT=0 turns waiting off."
+)
+
+
+class Promise:
+    """The promise of one data folder, at one start of `ewallet up`."""
+
+    def __init__(
+        self, folder: DataFolder, location: Location, secret: str, *, waits: bool, is_waived: bool
+    ) -> None:
+        """`location` is this start's. An earlier promise that `is_waived` is only forgotten."""
+        self._folder = folder
+        self._location = location
+        self._secret = secret
+        self._wanted = address_of(location) if waits else ""
+        self._is_waived = is_waived
+        self._logged = ""
+
+    async def settle(self, broker: Broker) -> bool:
+        """Withdraw an outdated promise, and record this start's. Return whether that is done.
+
+        Raise FatalError if the old location shows that this wallet must not run, BrokerError if a
+        request to NATS fails, and OSError if the data folder can't be used.
+        """
+        path = self._folder.backup_promise
+        recorded = path.read_text() if exists(path) else ""
+        if recorded == self._wanted:
+            return True
+        if recorded and not self._is_waived and await broker.value(SLOT_MAP_SUBJECT):
+            try:
+                async with asyncio.timeout(FIRST_ATTEMPT_S_MAX):
+                    await self._withdraw(broker, recorded)
+            except OSError as error:
+                self._report(recorded, str(error) or "it doesn't respond in time")
+                return False
+        if self._wanted:
+            write_private(path, self._wanted)
+            _LOG.warning(_FIRST_WAIT, self._location)
+        else:
+            path.unlink()
+            sync_folder(path.parent)
+        return True
+
+    async def _withdraw(self, broker: Broker, address: str) -> None:
+        """Raise OSError unless the location at an address has stopped promising anything."""
+        old = self._location_at(address)
+        timeline = await wallet_timeline(broker)
+        if timeline not in await in_archive_thread(timelines, old):
+            # A disk that isn't mounted is empty too, so the files must have turned up elsewhere.
+            if timeline in await in_archive_thread(timelines, self._location):
+                return
+            if address == address_of(self._location):  # the check of the location has allowed that
+                return
+            raise OSError("the wallet's backup is not there")
+        if reason := await why_left_behind(broker, old, self._secret, self._folder.root):
+            raise FatalError(reason)
+        await in_archive_thread(withdraw_promise, old, timeline, self._secret)
+
+    def _location_at(self, address: str) -> Location:
+        """Raise OSError if this process can't reach the location at an address."""
+        if address == address_of(self._location):
+            return self._location
+        if not address.startswith(SCHEME):
+            record = self._folder.backup_mount_point
+            if exists(record) and record.read_text() == address and not Path(address).is_mount():
+                raise OSError("no disk is mounted there")
+            return Folder(Path(address))
+        bucket = location_at(S3Path.parse(address.partition(" ")[0]))
+        if address_of(bucket) != address:
+            raise OSError("the endpoint has changed")
+        return bucket
+
+    def _report(self, address: str, cause: str) -> None:
+        if cause != self._logged:
+            self._logged = cause
+            _LOG.warning(
+                "A restore from %s would claim to have every payment, and that can't be withdrawn:"
+                " %s. Make that location available, or start once with its settings and"
+                " EWALLET_BACKUP_WAIT=0. If it is gone for good, start once with `ewallet up"
+                " --skip-backup-check`.",
+                address,
+                cause.removesuffix("."),
+            )
