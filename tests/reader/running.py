@@ -66,11 +66,12 @@ class Running:
         *,
         snapshot_events: int = 60,
         is_alone: bool = False,
+        is_gated: bool = False,
         may_abort: bool = False,
     ) -> None:
         """Unless the reader `may_abort`, the error of an abort fails the test."""
         self._may_abort = may_abort
-        self._is_alone = is_alone
+        self._options = {"is_alone": is_alone, "is_gated": is_gated}
         self.settings = JournalSettings(
             nats_url="memory",
             partition_count=partitions,
@@ -95,7 +96,7 @@ class Running:
         asyncio.get_running_loop().set_default_executor(self._threads)
         ready = asyncio.Event()
         self._task = self._service.start(
-            serve_on(self.connection, self.settings, self._stop, ready.set, is_alone=self._is_alone)
+            serve_on(self.connection, self.settings, self._stop, ready.set, **self._options)
         )
         readiness = asyncio.create_task(ready.wait())
         await asyncio.wait({self._task, readiness}, return_when=asyncio.FIRST_COMPLETED)
