@@ -37,7 +37,7 @@ _BACKOFF: Final = 1.1
 """The pause between attempts grows by this factor, because a bucket charges for each."""
 _WAITING: Final = (
     "Payments wait until the backup has passed its check, and then start by themselves. See"
-    ' "If payments wait for the backup" in docs/operate/backup.md.'
+    ' "If the backup is unavailable" in docs/operate/backup.md.'
 )
 
 

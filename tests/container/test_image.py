@@ -7,9 +7,7 @@ from typing import Final
 
 import pytest
 
-from contracts.timestamps import format_timestamp
 from ewallet_client import AsyncWalletClient
-from infra.runtime.wall_clock import unix_ms
 from rig.polling import until
 from tests.container.machine import IMAGE, Machine, block, client_of, shell
 from tests.e2e.cluster import REPOSITORY
@@ -77,17 +75,6 @@ def check_log(machine: Machine, key: str) -> None:
     assert [each for each in (key, SECRET, backup_secret, *passwords) if each in log] == []
 
 
-def await_cut(machine: Machine) -> None:
-    """Wait until the bucket has all that has happened so far."""
-    now = format_timestamp(unix_ms())
-
-    def last_cuts() -> list[str]:
-        status = machine.run("docker exec wallet ewallet backup status")
-        return re.findall(r"last cut +(\S+),", status)
-
-    until(last_cuts, lambda cuts: max(cuts) > now)
-
-
 def test_payments_survive_a_kill_an_upgrade_and_the_loss_of_the_machine(
     bucket_access: dict[str, str], machine: Machine
 ) -> None:
@@ -118,19 +105,16 @@ def test_payments_survive_a_kill_an_upgrade_and_the_loss_of_the_machine(
     assert "is undamaged" in machine.run(restore.replace("--supersede", "--check"))
 
     # On an empty volume, no empty wallet starts, and the attempt doesn't hinder the restore.
-    await_cut(machine)
     machine.destroy()
     start = re.sub("restore .*", "up", restore)
     assert "has the backup of a wallet" in machine.run(start, status=EX_CONFIG)
-    machine.run(restore)
+    assert "Nothing was lost" in machine.run(restore)
     machine.start()
-    key = machine.create_key()
     with client_of(machine, key) as client:
         assert client.account("ann")["balance"] == balance
         client.transfer("bank", "ann", "1.00", "USD", completed[0])  # a retry moves nothing
         assert check_payments(machine, key, completed) == balance
         client.transfer("ann", "bank", balance, "USD", "after-the-restore")
-    assert "is finished" in machine.run("docker exec wallet ewallet finish-restore")
 
 
 def test_with_only_a_port_it_requires_a_key_runs_without_root_and_stops_cleanly(

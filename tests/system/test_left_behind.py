@@ -121,7 +121,7 @@ def test_without_its_backup_no_wallet_pays_until_the_check_has_passed(
 
 def start_and_see_payments_wait(wallet: Stack) -> None:
     start_waiting(wallet)
-    assert "If payments wait for the backup" in wallet.errors()
+    assert "If the backup is unavailable" in wallet.errors()
     with WalletClient(wallet.url, timeout_s=2) as client, pytest.raises(UnknownOutcomeError):
         client.transfer("ann", "shop", "100.00", "USD", "order")
 
