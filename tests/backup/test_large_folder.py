@@ -32,3 +32,16 @@ def test_no_path_object_is_built_for_each_part(use, tmp_path):
     with patch.object(PurePath, "__init__", autospec=True, side_effect=PurePath.__init__) as built:
         use(Folder(tmp_path))
     assert 0 < built.call_count < 50
+
+
+def test_a_series_of_writes_searches_for_temporary_files_only_once(tmp_path):
+    folder = Folder(tmp_path)
+    folder.create("1", b"")
+    crashed = tmp_path / "2.crashed.new"
+    crashed.touch()
+    os.utime(crashed, (0, 0))
+    folder.create("3", b"")
+    assert crashed.exists()
+    with patch.object(time, "time", return_value=time.time() + 60):
+        folder.create("4", b"")
+    assert not crashed.exists()
