@@ -318,6 +318,10 @@ class JournalReader:
         self._end = max(self._end, end)
         self._stored_end = end
 
+    def extend_to_received(self, stream_sequence: int) -> None:
+        """Move the end to a message that NATS has delivered, unless it is there already."""
+        self._end = max(self._end, stream_sequence)
+
     def extend_to(self, extent: Extent) -> None:
         """Like `extend`, but for a replicated journal NATS may report less than it holds."""
         if not extent.is_replicated or extent.last > self._end:

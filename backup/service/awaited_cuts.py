@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from backup.history.fence import is_newest
 from backup.history.stored_cuts import Cut, replace_cut, sealed_cut
-from backup.service.copier import JournalCopier
+from backup.service.copier import Ends, JournalCopier
 from backup.service.copier_client import GroupCopiers
 from backup.service.cut_writer import CutLimits, CutWriter
 from backup.service.hedged_upload import create_hedged
@@ -29,9 +29,10 @@ from infra.backup.cut_counter import CutCount
 from infra.backup.locations import Location, address_of
 from infra.backup.timeline import cut_name, cut_numbers
 from infra.broker.authentication import has_authentication
-from infra.broker.port import Broker
+from infra.broker.port import Broker, BrokerError
 from infra.broker.restore_record import RestoreRecord, read_restore_record
 from infra.broker.slot_map import read_cluster_version, read_slot_map
+from infra.fail_stop import spawn
 from infra.runtime.process import FatalError
 
 _PROMISES_SINCE: Final = Version(3, 0)
@@ -100,6 +101,11 @@ class AwaitedCutWriter(CutWriter):
         """Whether frames are known to have arrived since the last cut."""
         return isinstance(self._copier, JournalCopier) and self._copier.has_backlog
 
+    @property
+    def received_count(self) -> int:
+        """See `JournalCopier.received_count`."""
+        return self._copier.received_count if isinstance(self._copier, JournalCopier) else 0
+
     async def compact(self) -> None:
         """If a full cut is due soon, replace the newest incremental one with its full form.
 
@@ -142,8 +148,7 @@ class AwaitedCutWriter(CutWriter):
         self, copier: JournalCopier | GroupCopiers, slots: SlotMap, number: int
     ) -> Cut:
         taken_ms = self._now_ms()
-        values = await self._current_values()
-        ends = await self._copy(copier, taken_ms)
+        values, ends = await self._values_and_ends(copier, taken_ms)
         return Cut(
             number,
             full_number=number,
@@ -158,6 +163,26 @@ class AwaitedCutWriter(CutWriter):
             complete_in=self._address,
             api_keys=values.api_keys,
         )
+
+    async def _values_and_ends(
+        self, copier: JournalCopier | GroupCopiers, taken_ms: int
+    ) -> tuple[_Values, Ends]:
+        """Return the values, and ends that were read after them.
+
+        The values rarely change, so the known ones are checked while the journals are read.
+        """
+        if known := self._values:
+            checking = spawn(self._broker.last_sequence(WALLET_STREAM), expected=BrokerError)
+            try:
+                ends = await self._copy(copier, taken_ms)
+            except BaseException:
+                checking.cancel()
+                await asyncio.gather(checking, return_exceptions=True)
+                raise
+            if await checking == known.revision:
+                return known, ends
+        values = await self._current_values()
+        return values, await self._copy(copier, taken_ms)
 
     async def _current_values(self) -> _Values:
         broker = self._broker

@@ -132,8 +132,13 @@ class _PausableConsumer:
         self.has_read_archive = False
 
     @property
-    def backlog(self) -> int:
-        return self._open[0].backlog if self._open else 0
+    def received_end(self) -> int:
+        """The stream sequence of the newest message that has arrived, even if it is unread."""
+        read_end = self._last.sequence if self._last else 0
+        if self._open is None:
+            return read_end
+        consumer, _ = self._open
+        return read_end + consumer.backlog
 
     async def read(self) -> Sequence[StoredMessage]:
         if self._open is None:
@@ -253,16 +258,51 @@ class JournalCopier:
         self._storing: dict[str, asyncio.Task[None]] = {}
         """Journal → the task that stores its latest part, oldest first."""
         self._anchored: dict[int, Tip] = {}
+        self._has_asked_ends = False
+        """Whether NATS has said where the journals end since the search for this cut began."""
+
+    @property
+    def received_count(self) -> int:
+        """A number that grows with each message that arrives from any journal."""
+        return sum(tail.consumer.received_end for tail in self._tails.values())
 
     @property
     def has_backlog(self) -> bool:
         """Whether frames are known to have arrived since the last round."""
-        return any(tail.consumer.backlog or tail.reader.head for tail in self._tails.values())
+        return any(
+            tail.reader.head or tail.consumer.received_end > tail.reader.position
+            for tail in self._tails.values()
+        )
 
     async def read(self, round_: Round) -> Growth:
         """See Copier."""
         if round_.cut_ms is None:
+            if growth := await self._read_received():
+                return growth
             await self._note_ends()
+        self._has_asked_ends = True
+        return await self._read_round(round_)
+
+    async def _read_received(self) -> Growth | None:
+        """Try a first round without requests, over the frames that have arrived.
+
+        Return None if NATS must be asked. The first round asks only so that the cut has all that
+        was acknowledged. If payments wait for the cuts, an earlier cut has all that already.
+        """
+        if not all(map(self._is_live, self._tails.values())):
+            return None
+        self._has_asked_ends = False
+        for tail in self._tails.values():
+            tail.reader.extend_to_received(tail.consumer.received_end)
+        growth = await self._read_round(Round())
+        if not growth.partitions:
+            return None
+        if self._tails.keys() == {0, COORDINATOR} and growth.partitions == {0}:
+            # With one partition, no transfer crosses journals, so no frame has a cause in another.
+            growth.partitions.clear()
+        return growth
+
+    async def _read_round(self, round_: Round) -> Growth:
         growth = Growth()
         readers = [tail.reader for tail in self._tails.values()]
         async for reader in read_round(self._broker, readers, round_, growth, self._new_id):
@@ -283,7 +323,7 @@ class JournalCopier:
         if not all([await self._is_anchored(tail) for tail in self._tails.values()]):
             return None
         complete_ms = min(
-            tail.reader.complete_ms(idle_until_ms)
+            tail.reader.complete_ms(idle_until_ms if self._has_asked_ends else 0)
             for partition, tail in self._tails.items()
             if partition != COORDINATOR
         )
@@ -311,11 +351,15 @@ class JournalCopier:
                 raise BrokerError(f"The journal {tail.name} was replaced by {extent.archived_as}")
             tail.reader.extend_to(extent)
 
+    def _is_live(self, tail: _Tail) -> bool:
+        """Return whether payments wait for a journal that NATS has delivered since a cut."""
+        is_followed = tail.reader.partition in self._anchored and not tail.consumer.has_read_archive
+        return self._is_awaited and is_followed
+
     async def _is_anchored(self, tail: _Tail) -> bool:
         """Return whether NATS vouches for a tip. One that only parts lead to may be forged."""
         reader = tail.reader
-        is_live = reader.partition in self._anchored and not tail.consumer.has_read_archive
-        if self._is_awaited and is_live:
+        if self._is_live(tail):
             return True  # every frame since an anchored one has come from the only NATS server
         if self._anchored.get(reader.partition) != reader.tip:
             if not await reader.is_anchored(self._broker):

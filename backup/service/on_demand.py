@@ -32,6 +32,11 @@ _RETRY_S: Final = 0.1
 _RETRY_S_MAX: Final = 1.0
 _BURST_S: Final = 1.0
 """The cuts that the rate allows in this time may follow each other at once."""
+_QUIET_SHARE: Final = 1 / 6
+"""The journals count as quiet after this share of an upload's duration without a frame."""
+_QUIET_S_MIN: Final = 0.001
+_QUIET_S_MAX: Final = 0.010
+_LINGERS_MAX: Final = 4
 _COMPACTION_POLL_S: Final = 0.2
 _LISTING_S: Final = 10.0
 """How long a loss of cuts may go unnoticed."""
@@ -69,6 +74,8 @@ class CutsOnDemand:
         self._rounds = Progress(0)
         """Counts the times that the location was brought up to date."""
         self._must_list = False
+        self._upload_s = 0.0
+        """How long the last cut's upload took."""
 
     async def run(self, stop: asyncio.Event) -> None:
         """Store cuts through any outage, and a last one after `stop`."""
@@ -123,6 +130,24 @@ class CutsOnDemand:
             if not (self._cuts.has_backlog or stop.is_set()):
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._is_wanted.wait(), _IDLE_S)
+                    await self._linger()
+
+    async def _linger(self) -> None:
+        """Wait briefly until the journals are quiet, so that one cut has a whole payment.
+
+        A transfer between partitions has a debit, a credit and a settlement, a millisecond or two
+        apart. A cut that began at the debit would make the credit wait for a second upload. Where
+        uploads are as fast as in a folder, that is the shorter wait.
+        """
+        cut = self._cuts.cut
+        quiet_s = min(_QUIET_SHARE * self._upload_s, _QUIET_S_MAX)
+        if cut is None or cut.slots.partition_count == 1 or quiet_s < _QUIET_S_MIN:
+            return
+        for _ in range(_LINGERS_MAX):
+            received_count = self._cuts.received_count
+            await asyncio.sleep(quiet_s)
+            if self._cuts.received_count == received_count:
+                return
 
     async def _advance(self) -> None:
         """Bring the location up to date, respond to the held requests, and keep to the rate."""
@@ -137,8 +162,10 @@ class CutsOnDemand:
         self._is_wanted.clear()
         self._rounds.advance(self._rounds.reached + 1)
         free_s = began_s
-        if self._rate and self._cuts.confirmed is not before:
-            free_s = self._rate.spend(began_s)
+        if (confirmed := self._cuts.confirmed) and confirmed is not before:
+            self._upload_s = self._clock() - confirmed.begun_s
+            if self._rate:
+                free_s = self._rate.spend(began_s)
         await asyncio.sleep(max(free_s - self._clock(), 0))
 
     async def _compact(self) -> None:
