@@ -4,13 +4,16 @@ One request to the backup service is the demand for a cut, the wait for it, and 
 the service that `ewallet up` runs responds. See docs/design/backup.md.
 """
 
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 from msgspec import Struct
 
-from contracts.subjects import STORED_SUBJECT
-from infra.broker.port import Broker
+from contracts.subjects import STORED_SUBJECT, WALLET_STREAM
+from infra.broker.port import Broker, BrokerError
 
 WAITING_MARK: Final = "-waits-for-backup"
 """Part of the NATS server's name, from which every client learns that the wallet waits."""
@@ -23,6 +26,11 @@ LEASE_S: Final = 11.0
 
 A restore first watches the location for longer (`backup.history.activity`).
 """
+
+BUCKET_WAIT_S: Final = 10.0
+"""How long a change to the bucket `WALLET` waits for a cut. The service restarts sooner."""
+
+_RETRY_S: Final = 0.1
 
 
 class Wanted(Struct, frozen=True):
@@ -64,3 +72,47 @@ async def request_stored(broker: Broker, wanted: Wanted) -> StoredEnds:
     request = msgspec.msgpack.encode(wanted)
     response = await broker.request(STORED_SUBJECT, request, timeout_s=2 * HELD_S_MAX)
     return _DECODER.decode(response)
+
+
+async def await_stored_ends(
+    broker: Broker, ends: Mapping[int, int], timeout_s: float
+) -> StoredEnds | None:
+    """Wait for a cut with all of these stream sequences, by partition, and return it.
+
+    After the timeout, return the newest stored cut instead, or None if the service never responded.
+    """
+    newest = None
+    missing = dict(ends)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while True:
+                newest = await _request_until_response(broker, Wanted(missing))
+                missing = {each: end for each, end in missing.items() if end > newest.ends[each]}
+                if not missing:
+                    break
+    return newest
+
+
+async def await_stored_bucket(broker: Broker, timeout_s: float = BUCKET_WAIT_S) -> bool:
+    """Wait for a cut with all changes so far to the bucket `WALLET`. Return False on a timeout.
+
+    In a wallet that doesn't wait for its backup, return True at once. Raise BrokerError if NATS
+    doesn't report the bucket's revision.
+    """
+    if not waits_for_backup(broker.server_name):
+        return True
+    wanted = Wanted(revision=await broker.last_sequence(WALLET_STREAM))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while True:
+                stored = await _request_until_response(broker, wanted)
+                if stored.has_any(wanted):
+                    return True
+    return False
+
+
+async def _request_until_response(broker: Broker, wanted: Wanted) -> StoredEnds:
+    while True:
+        with suppress(BrokerError):
+            return await request_stored(broker, wanted)
+        await asyncio.sleep(_RETRY_S)
