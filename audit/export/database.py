@@ -25,6 +25,7 @@ from audit.export.parquet import add_history, parquet_files
 from audit.export.rows import TABLES, final_schema
 from audit.export.state import Snapshot, State
 from audit.export.trial_balance import MACROS
+from backup.history.bound import StoredBound
 from backup.history.running import SeekableHistory, WalletHistory
 from backup.history.source import History, Progress, no_progress, proven_ms
 from backup.history.stored import StoredHistory
@@ -267,13 +268,15 @@ async def catch_up(
     *,
     base: Base | None = None,
     snapshots: SnapshotStore | None = None,
+    bound: StoredBound | None = None,
     progress: Progress = no_progress,
     loaded_rows_max: int = LOADED_ROWS_MAX,
 ) -> int | None:
     """Add the events that the database lacks, creating it if needed.
 
     `data_dir` holds the journals' high-water marks. A new database begins at the wallet's `base`,
-    whose files `snapshots` has. Return the time of the base at which its rows begin, if any.
+    whose files `snapshots` has. With a `bound`, it gets only the events of a stored cut. Return the
+    time of the base at which its rows begin, if any.
 
     Raise FatalError if the file is a copy of another history or its next events are lost,
     BlockingIOError if it is in use, and DatabaseError if DuckDB fails. Raise the errors of
@@ -293,6 +296,7 @@ async def catch_up(
             partitions=range(partition_count),
             base=base,
             store=snapshots,
+            bound=bound,
         )
 
     begun_ms = unix_ms()
@@ -303,7 +307,8 @@ async def catch_up(
             await store.extend(rest, progress, loaded_rows_max)
         tips = {partition: genesis(partition) for partition in range(partition_count)}
         tips |= {partition: link.tip for partition, link in rest.last.items()}
-        await store.record_end(history_after({}, base), tips, begun_ms)
+        real_ms = begun_ms if rest.unstored_ms is None else min(begun_ms, rest.unstored_ms - 1)
+        await store.record_end(history_after({}, base), tips, real_ms)
         store.create_views()
         return store.base_ms
 
@@ -550,7 +555,7 @@ def run_query(
     """Run a read-only query, and yield the column names and then the rows.
 
     `parameters` has the value of each `$name` in the query. `is_current` says that `catch_up` has
-    just read the wallet itself, so that no period can lack what was booked.
+    just read all of the wallet itself, so that no period can lack what was booked.
 
     Raise DatabaseError if the query is invalid or fails.
     """

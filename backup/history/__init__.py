@@ -6,6 +6,7 @@ whichever source they come from.
 
     source       `History`, the interface of all three sources
     running      the history of a running wallet
+    bound        where that history ends, if the wallet waits for its backup
     stored       the history in a backup
     stored_cuts  the format of a backup's cuts
     activity     tells from those cuts whether a wallet is running

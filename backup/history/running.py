@@ -17,6 +17,8 @@ no knowledge of protocols (docs/design/backup.md):
 
 `cut_rounds` decides on the rounds, and `read_round` carries one out. The journals may be divided
 among several processes, as long as all of them finish a round before the next one begins.
+
+A wallet that waits for its backup is read up to a stored cut instead (`backup.history.bound`).
 """
 
 import asyncio
@@ -31,6 +33,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from backup.history.bound import StoredBound
 from backup.history.source import DamagedHistoryError, Frame, History, Progress, SplitChecker
 from contracts.chain import Tip, genesis, genesis_before, only_closes, split_in
 from contracts.messages.commands import CloseTimestamp
@@ -39,7 +42,7 @@ from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
 from contracts.versions import Version
-from infra.backup.base import Base
+from infra.backup.base import Base, journal_base
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.authentication import has_authentication
 from infra.broker.committed_end import committed_ends
@@ -122,6 +125,7 @@ class WalletHistory(SeekableHistory):
         partitions: Collection[int] | None = None,
         base: Base | None = None,
         store: SnapshotStore | None = None,
+        bound: StoredBound | None = None,
     ) -> None:
         """The journals must reach the high-water marks in `data_dir`.
 
@@ -129,8 +133,12 @@ class WalletHistory(SeekableHistory):
         the present. With a `close_timeout_s` of None they are not, which the readers' password
         requires; nor may it read the coordinator, so it names its `partitions`. `after` has the
         frames after which to resume. Without them, it begins at the `base`, which `store` has.
+        With a `bound`, the history ends at a stored cut.
         """
         self.base = base
+        self.bound = bound
+        self.unstored_ms: int | None = None
+        """The timestamp of the oldest frame that the `bound` has kept out of the last reading."""
         self._store = store
         self.partition_count = partition_count
         self.complete_ms = unix_ms() + _CLOCK_SKEW_MS_MAX
@@ -176,6 +184,7 @@ class WalletHistory(SeekableHistory):
         marks = {each: await self._checked_mark(each) for each in self._partitions}
         leaderless = await self._record_the_time()
         ends = await committed_ends(self._broker, marks)
+        stored_ends = await self._stored_ends(ends)
         async with AsyncExitStack() as stack:
             journals = []
             for partition, mark in marks.items():
@@ -192,9 +201,15 @@ class WalletHistory(SeekableHistory):
             resumed = {partition: link.tip for partition, link in self._after.items()}
             checker = SplitChecker(self.partition_count, self.first_tips | resumed)
             may_close = self._close_timeout_s is not None
-            order = consistent_cut(self._broker, journals, may_close=may_close)
+            if stored_ends is None:
+                order = consistent_cut(self._broker, journals, may_close=may_close)
+            else:
+                order = by_time(journals, stored_ends)
             async for frame in own_frames(journals, order, checker, progress, self.last):
                 yield frame
+            if stored_ends is not None:
+                heads = [each.head for each in journals if each.head]
+                self.unstored_ms = min((head.tip.at_ms for head in heads), default=None)
             self.complete_ms = min(
                 each.complete_ms(begun_ms if each.partition in leaderless else 0)
                 for each in journals
@@ -202,6 +217,18 @@ class WalletHistory(SeekableHistory):
             )
             for journal in journals:
                 await self._reach_nats(journal)
+
+    async def _stored_ends(self, present: Mapping[int, int]) -> Mapping[int, int] | None:
+        """Return the ends of the `bound`, if any. Raise FatalError if the base is beyond them."""
+        if self.bound is None:
+            return None
+        stored_ends = await self.bound.ends(present)
+        for partition in present:
+            if stored_ends[partition] < journal_base(self.base, partition).stream_sequence:
+                raise FatalError(
+                    "The backup has no cut since its base. Run `ewallet backup base` again."
+                )
+        return stored_ends
 
     async def _message_at(self, partition: int, cursor: Cursor) -> StoredMessage | None:
         return await self._broker.stored_message(journal_stream(partition), cursor.stream_sequence)
@@ -374,14 +401,27 @@ class JournalReader:
             ) from None
 
 
-async def by_time(journals: Sequence[JournalReader]) -> AsyncIterator[JournalReader]:
-    """Yield the journal whose head is the oldest, up to their ends. The caller takes that frame."""
-    heads = [each.rank(n) for n, each in enumerate(journals) if await each.peek() >= 0]
+async def by_time(
+    journals: Sequence[JournalReader], ends: Mapping[int, int] | None = None
+) -> AsyncIterator[JournalReader]:
+    """Yield the journal whose head is the oldest, up to their ends. The caller takes that frame.
+
+    `ends` has, by partition, an earlier stream sequence at which to stop.
+    """
+
+    async def has_next(journal: JournalReader) -> bool:
+        await journal.peek()
+        head = journal.head
+        if head is None:
+            return False
+        return ends is None or head.message.sequence <= ends[journal.partition]
+
+    heads = [each.rank(n) for n, each in enumerate(journals) if await has_next(each)]
     heapq.heapify(heads)
     while heads:
         *_, number = heapq.heappop(heads)
         yield journals[number]
-        if await journals[number].peek() >= 0:
+        if await has_next(journals[number]):
             heapq.heappush(heads, journals[number].rank(number))
 
 
