@@ -71,6 +71,8 @@ async def request_stored(broker: Broker, wanted: Wanted) -> StoredEnds:
     """Ask the backup service. Raise BrokerError if it is absent, or has stored no cut yet."""
     request = msgspec.msgpack.encode(wanted)
     response = await broker.request(STORED_SUBJECT, request, timeout_s=2 * HELD_S_MAX)
+    if not response:
+        raise BrokerError("The backup service has stored no cut yet")
     return _DECODER.decode(response)
 
 
