@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from backup.history.bound import record_stored_marks
 from backup.service.awaited_cuts import AWAITED_FOLDER_LIMITS, AWAITED_LIMITS, AwaitedCutWriter
 from backup.service.context import BackupContext, BackupSettings
 from backup.service.copier import COPY_ERRORS, describe_error
@@ -185,6 +186,8 @@ async def serve_backup(context: BackupContext) -> None:
         if settings.has_default_backup and copy_id == OWN_COPY and isinstance(location, Folder):
             tasks.append(_keep_folder(location))
         await run_until(asyncio.Event(), *tasks)
+    if isinstance(cuts, AwaitedCutWriter) and cuts.confirmed and context.marks_dir:
+        record_stored_marks(context.marks_dir, cuts.confirmed.cut)
 
 
 async def serve_copier(number: int, context: BackupContext) -> None:

@@ -27,6 +27,9 @@ LEASE_S: Final = 11.0
 A restore first watches the location for longer (`backup.history.activity`).
 """
 
+CUT_WAIT_S: Final = 5.0
+"""A command that has waited this long for a cut of the journals takes that for an outage."""
+
 BUCKET_WAIT_S: Final = 10.0
 """How long a change to the bucket `WALLET` waits for a cut. The service restarts sooner."""
 
@@ -77,7 +80,7 @@ async def request_stored(broker: Broker, wanted: Wanted) -> StoredEnds:
 
 
 async def await_stored_ends(
-    broker: Broker, ends: Mapping[int, int], timeout_s: float
+    broker: Broker, ends: Mapping[int, int], timeout_s: float = CUT_WAIT_S
 ) -> StoredEnds | None:
     """Wait for a cut with all of these stream sequences, by partition, and return it.
 

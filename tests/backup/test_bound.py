@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from backup.history.bound import StoredBound
+from backup.history.bound import StoredBound, record_stored_marks
 from backup.history.running import WalletHistory
 from backup.history.source import IncompleteHistoryError
 from backup.history.stored_cuts import Cut
@@ -12,6 +12,7 @@ from contracts.messages.frames import decode_events
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from infra.backup.locations import Folder
+from infra.backup.succession import claim
 from infra.backup.timeline import cut_name
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.stored_ends import LEASE_S, StoredEnds, Wanted
@@ -32,6 +33,7 @@ class Wallet:
 
     async def begin(self, folder: Path) -> Wallet:
         self.location = Folder(folder)
+        self.data_dir = folder.parent
         self.broker = new_broker(0)
         self.notes: list[str] = []
         self._growing = await GrowingWallet.on(self.broker)
@@ -57,7 +59,7 @@ class Wallet:
             self.broker,
             self.location,
             secret,
-            is_stopped=is_stopped,
+            stopped_in=self.data_dir if is_stopped else None,
             on_behind=lambda: self.notes.append("behind"),
         )
         return WalletHistory(self.broker, PARTITIONS, close_timeout_s=0, bound=bound, **options)
@@ -171,6 +173,34 @@ async def test_without_an_authentic_cut_nothing_is_shown(
     secret = {"another secret": "x" * 32, "no secret": None}.get(fault, SECRET)
     with pytest.raises(FatalError, match=f"({problem}).*--skip-backup-check"):
         await anext(wallet.history(secret).frames())
+
+
+async def test_a_stopped_wallet_needs_its_location_only_if_it_has_frames_after_its_last_cut(
+    folder: Path,
+) -> None:
+    wallet = await Wallet().begin(folder)
+    last_cut = await wallet.store_cut()
+    wallet.location = Folder(folder / "unmounted")
+    record_stored_marks(wallet.data_dir, wallet.cut)
+    with pytest.raises(FatalError, match="--skip-backup-check"):
+        await anext(wallet.history(is_stopped=True).frames())
+    record_stored_marks(wallet.data_dir, last_cut)
+    await assert_has(wallet.history(is_stopped=True), STORED + UNSTORED)
+    assert wallet.notes == []
+
+
+async def test_a_restored_wallet_without_a_cut_is_read_whole_until_a_writer_has_run(
+    folder: Path,
+) -> None:
+    wallet = await Wallet().begin(folder)
+    (folder / cut_name(wallet.cut.timeline, wallet.cut.number)).unlink()
+    claim(wallet.location, wallet.cut.timeline, SECRET, ["7"], {"7": 1})
+    await assert_has(wallet.history(is_stopped=True), STORED + UNSTORED)
+    mark = HighWaterMarkFile(high_water_mark_path(wallet.data_dir, 1, "writer"))
+    mark.record(1, bytes(32), 1)
+    mark.close()
+    with pytest.raises(FatalError, match="has no cut of this wallet"):
+        await anext(wallet.history(is_stopped=True).frames())
 
 
 async def test_an_outdated_copy_of_the_journals_is_not_read_as_the_wallet(folder: Path) -> None:
