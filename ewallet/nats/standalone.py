@@ -9,7 +9,6 @@ from ewallet.host.child import Child
 from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.server import nats_program
-from infra.storage.paths import exists
 
 
 @asynccontextmanager
@@ -33,9 +32,7 @@ async def locked_server(
     binary: Path, folder: DataFolder, lock: int, partitions: int
 ) -> AsyncIterator[None]:
     """Like `server_on`, for a caller that holds the `lock`."""
-    # After a crash, the journals may have frames that the backup lacks, which nothing may show.
-    waits = exists(folder.backup_promise)
-    program, _ = nats_program(binary, folder, lock, partitions, waits=waits)
+    program, _ = nats_program(binary, folder, lock, partitions)
     server = Child(program)
     running = asyncio.create_task(server.run())
     ready = asyncio.create_task(server.ready.wait())

@@ -19,7 +19,7 @@ from rig.polling import until
 from tests.support.backup_settings import backup_in
 from tests.system.commands import COMMAND_S_MAX, environment
 from tests.system.embedded_stack import Stack
-from tests.system.waiting_wallet import give_ann_100, readiness
+from tests.system.waiting_wallet import give_ann_100, readiness, spend, start_waiting
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -191,3 +191,23 @@ def test_a_change_to_the_keys_succeeds_only_once_the_backup_has_it(
     until(lambda: readiness(stack), lambda found: found and not found.startswith("503"))
     operator.run("keys", "revoke", key_id, status=1)
     assert "in the wallet or in its backup" in operator.notes
+
+
+def test_commands_keep_the_promise_until_a_start_without_waiting_has_withdrawn_it(
+    stack: Stack, tmp_path: Path
+) -> None:
+    operator = Operator(stack, tmp_path)
+    give_ann_100(stack.start()).stop()
+    operator.unmount()
+    start_waiting(stack.configure(EWALLET_BACKUP_WAIT="0"))
+    operator.run("checkpoint", status=os.EX_CONFIG)
+    assert "shows only what its backup has" in operator.notes
+    operator.run("keys", "revoke", "0a0b0c0d", status=os.EX_CONFIG)
+    assert "Nothing was changed" in operator.notes
+
+    operator.mount()
+    stack.await_ready()
+    stack.kill("backup", signal.SIGSTOP)
+    spend(stack)
+    assert "shop,USD,100.00" in operator.run("replay", "--csv")
+    stack.kill("backup", signal.SIGCONT)

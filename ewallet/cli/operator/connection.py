@@ -31,7 +31,7 @@ from infra.runtime.connection import connect as connect_to
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.paths import is_transient
+from infra.storage.paths import exists, is_transient
 from infra.storage.s3_retries import long_retries
 
 _DATA_DIR: Final = Path(".ewallet")
@@ -106,6 +106,15 @@ def marks_folder(servers: NatsOptions) -> Path | None:
     """
     data_dir = servers["data_dir"]
     return None if servers["nats_url"] and data_dir == _DATA_DIR else data_dir.expanduser()
+
+
+def has_promise(servers: NatsOptions) -> bool:
+    """Return whether an embedded wallet's backup may claim to have all that the wallet has shown.
+
+    That still holds in a start without waiting, until it has reached the location to withdraw it.
+    """
+    folder = DataFolder(servers["data_dir"].expanduser())
+    return not servers["nats_url"] and exists(folder.backup_promise)
 
 
 @asynccontextmanager
