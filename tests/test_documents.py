@@ -68,7 +68,9 @@ def test_documents_name_tests_that_exist() -> None:
     assert named - tests == set()
 
 
-@pytest.mark.parametrize("name", ["runbook.md", "backup.md", "incomplete-restores.md", "upgrade.md"])
+@pytest.mark.parametrize(
+    "name", ["runbook.md", "backup.md", "incomplete-restores.md", "upgrade.md"]
+)
 def test_operators_pages_quote_what_the_wallet_says(name: str) -> None:
     paths = [path for folder in SERVICES for path in (ROOT / folder).rglob("*.py")]
     code = "".join(BROKEN_STRING.sub("", path.read_text()) for path in paths)

@@ -110,7 +110,7 @@ class AwaitedCutWriter(CutWriter):
         if newest is None or self.confirmed is None or self.confirmed.cut.number != newest.number:
             return
         is_done = self._compacted > newest.full_number
-        if is_done or self._increments_used(newest) < _COMPACTION_SHARE:
+        if is_done or not self._has_many_increments(newest, _COMPACTION_SHARE):
             return
         await in_archive_thread(replace_cut, self._location, self.confirmed.cut, self._secret)
         self._compacted = newest.number

@@ -614,15 +614,15 @@ class CutWriter:
         return self.cut.count if self.cut else None
 
     def _may_build_on(self, previous: Cut) -> bool:
-        return not self._needs_full_cut and self._increments_used(previous) < 1
+        return not self._needs_full_cut and not self._has_many_increments(previous, share=1)
 
-    def _increments_used(self, cut: Cut) -> float:
-        """Return the largest share of a limit that the increments since a full cut have used."""
+    def _has_many_increments(self, cut: Cut, share: float) -> bool:
+        """Return whether the increments since the full cut have reached a share of a limit."""
         limits = self._limits
-        return max(
-            (cut.number - cut.full_number) / limits.increments,
-            len(self._tails) / limits.tails,
-            self._increment_bytes / (limits.increment_bytes * len(cut.journals)),
+        return (
+            cut.number - cut.full_number >= share * limits.increments
+            or len(self._tails) >= share * limits.tails
+            or self._increment_bytes >= share * limits.increment_bytes * len(cut.journals)
         )
 
     async def _close_copier(self) -> None:

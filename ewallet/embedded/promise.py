@@ -23,7 +23,7 @@ from infra.recovery.divergence import FIRST_ATTEMPT_S_MAX, why_left_behind
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_folder
 from infra.storage.folders import write_private
-from infra.storage.paths import exists
+from infra.storage.paths import exists, is_mount_point
 from infra.storage.s3 import SCHEME, S3Path
 
 _LOG = logging.getLogger("ewallet")
@@ -46,7 +46,7 @@ class Promise:
         self._folder = folder
         self._location = location
         self._secret = secret
-        self._wanted = address_of(location) if waits else ""
+        self._waits = waits
         self._is_waived = is_waived
         self._logged = ""
 
@@ -58,7 +58,8 @@ class Promise:
         """
         path = self._folder.backup_promise
         recorded = path.read_text() if exists(path) else ""
-        if recorded == self._wanted:
+        wanted = address_of(self._location) if self._waits else ""
+        if recorded == wanted:
             return True
         if recorded and not self._is_waived and await broker.value(SLOT_MAP_SUBJECT):
             try:
@@ -67,8 +68,8 @@ class Promise:
             except OSError as error:
                 self._report(recorded, str(error) or "it doesn't respond in time")
                 return False
-        if self._wanted:
-            write_private(path, self._wanted)
+        if wanted:
+            write_private(path, wanted)
             _LOG.warning(_FIRST_WAIT, self._location)
         else:
             path.unlink()
@@ -96,7 +97,8 @@ class Promise:
             return self._location
         if not address.startswith(SCHEME):
             record = self._folder.backup_mount_point
-            if exists(record) and record.read_text() == address and not Path(address).is_mount():
+            was_mounted = exists(record) and record.read_text() == address
+            if was_mounted and not is_mount_point(Path(address)):
                 raise OSError("no disk is mounted there")
             return Folder(Path(address))
         bucket = location_at(S3Path.parse(address.partition(" ")[0]))

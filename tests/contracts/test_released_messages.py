@@ -17,10 +17,17 @@ RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
 ADDED: Final[dict[str, str]] = {
     "Rejection.CAPPED_PAYEE_NOT_FIRST": "only a restricted transaction gets it",
+    **dict.fromkeys(
+        ("Cut.api_keys", "Cut.closure", "Cut.complete_in", "Cut.fences", "Cut.has_waited"),
+        "a cut omits it unless its wallet has waited, which follows the finalization",
+    ),
+    "ReaderStatus.gate": "a status is a map, whose unknown fields are ignored",
+    "reader may publish to wallet.backup.stored": "only under `ewallet up`, which never rolls",
+    "subjects.STORED_SUBJECT": "only under `ewallet up`, which never rolls",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ("ReserveEarlyShare", "RestrictedTransactionBegun")
+GATED: Final[tuple[str, ...]] = ("Closure", "ReserveEarlyShare", "RestrictedTransactionBegun")
 """New structs, which are neither sent nor journaled before finalization."""
 
 RAISED: Final[dict[str, str]] = {"journal format = 15": "journal format = 16"}
