@@ -57,7 +57,7 @@ async def test_a_folder_without_hard_links_ends_the_start(broker, check, monkeyp
     ],
 )
 async def test_only_a_wallet_that_has_a_backup_pays_through_a_passing_fault(
-    broker, location, check, tmp_path, number, with_backup
+    broker, location, check, number, with_backup
 ):
     async def attempt_during_the_fault():
         with pytest.MonkeyPatch.context() as patch:
@@ -68,6 +68,7 @@ async def test_only_a_wallet_that_has_a_backup_pays_through_a_passing_fault(
     async with CutWriter(broker, location, SECRET) as cuts:
         await cuts.catch_up()
     assert await attempt_during_the_fault() is with_backup
-    check = LocationCheck(Archive(location), SECRET, tmp_path, accepts_empty=False, may_lag=False)
+    data_dir = location.path.parent
+    check = LocationCheck(Archive(location), SECRET, data_dir, accepts_empty=False, may_lag=False)
     assert await attempt_during_the_fault() is Result.UNCHECKED
     assert await check.attempt(broker) is Result.PASSED

@@ -147,14 +147,17 @@ def test_a_restore_can_be_declared_incomplete_and_the_later_one_wins(wallet, res
 
 
 def test_a_wallet_stops_waiting_only_once_its_backup_says_so(wallet, location, check):
-    wallet.kill_everything()
-    wallet.configure(EWALLET_BACKUP_WAIT="0")
     away = location.rename(location.with_name("away"))
-    start_waiting(wallet)
+    with impatient(wallet) as client, pytest.raises(UnknownOutcomeError):
+        client.transfer("ann", "shop", "100.00", "USD", "order")
+    wallet.kill_everything()
+    start_waiting(wallet.configure(EWALLET_BACKUP_WAIT="0"))
+    assert anns_balance(wallet, consistency="stale") == "100.00"
     away.rename(location)
     wallet.await_ready()
     os.kill(wallet.pids("backup")[0], signal.SIGSTOP)
-    spend(wallet)
+    with client_of(wallet) as client:
+        client.transfer("bank", "ann", "1.00", "USD", "not-waiting")
     wallet.kill_everything()
     assert NOT_WAITING in check(location)
 
