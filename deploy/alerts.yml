@@ -255,7 +255,7 @@ groups:
           max by (job, namespace, code) (
             ewallet_problems{code="server_unhealthy"} > 0
             unless on (job, namespace) ewallet_nats_server_healthy == 0
-            or ewallet_problems{code=~"backup_.*|low_disk|jwks_.*|history_downloading|restore_unfinished|key_expiring"} > 0
+            or ewallet_problems{code=~"backup_.*|low_disk|jwks_.*|history_downloading|restore_.*|key_expiring"} > 0
           )
         for: 5m
         labels: {severity: warning}

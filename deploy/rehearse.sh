@@ -70,12 +70,15 @@ start() {
     compose run --rm -T --entrypoint sh prepare -c 'cat > /secrets/writer/backup-secret' <"$secret"
     compose up --wait nats-1 nats-2 nats-3
     if [ -n "$mount" ]; then
-        compose run --rm -T --volume "$mount:/source:ro" writer-1 restore /source "$@"
+        # With the default backup, the restore of a split would complete that split, and take writes.
+        compose run --rm -T --env EWALLET_BACKUP_CHOICE=/backup --volume "$mount:/source:ro" \
+            writer-1 restore /source "$@"
     else
         compose_with_bucket run --rm -T writer-1 restore "$source" "$@"
     fi
     compose up --detach # --wait would give up on a service that downloads for over a minute
-    echo "The rehearsal is starting at http://$(compose port entry 8080). To end it, run: $0 delete"
+    echo "The rehearsal is starting at http://$(compose port entry 8080). It rejects every write."
+    echo "To end it, run: $0 delete"
 }
 
 [ $# -gt 0 ] || usage

@@ -7,6 +7,7 @@ with one more event per partition, which says which accounts that partition keep
     point        finds the point at which to restore, and the snapshots that go with it
     origin       describes that point in each old journal
     journals     creates the new journals
+    rehearsal    tells whether a backup file's restore replaces a wallet
     split        adds the events of a split
     file_import  converts a backup file into parts, so that it is restored like a backup
 

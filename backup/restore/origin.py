@@ -71,6 +71,11 @@ class Origin(Struct, frozen=True):
     """A split loses no writes, so it keeps the old wallet's record, if there is one."""
 
     @property
+    def is_rehearsal(self) -> bool:
+        """Whether the new wallet rejects writes until it is kept."""
+        return self.restore is not None and self.restore.is_rehearsal
+
+    @property
     def partitions(self) -> Sequence[int]:
         """The new wallet's partitions, including the coordinator."""
         return all_partitions(self.slots.partition_count)

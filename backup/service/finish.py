@@ -1,17 +1,17 @@
-"""Finishes a restore: retires the old wallet, and then admits tokens to the new one.
+"""Keeps and finishes a restore. Both first retire the old wallet, and then open the new one.
 
 A restore into the old wallet's location has already claimed that location. A restore into another
-one may be a rehearsal, so only finishing it stores the claim in the old location. The old wallet's
+one is a rehearsal, so only keeping it stores the claim in the old location. The old wallet's
 writers find the claim there, at their start or within seconds (`infra.backup.succession`).
 
-`ewallet finish-restore` calls `finish_restore` itself. A proxy has neither the secret nor the right
-to write a location, so it asks the backup service.
+The commands call `keep_restore` and `finish_restore` themselves. A proxy has neither the secret nor
+the right to write a location, so it asks the backup service.
 """
 
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from backup.history.activity import is_running
 from backup.history.stored_cuts import Cut
@@ -31,6 +31,7 @@ from infra.broker.port import Broker, BrokerError
 from infra.broker.restore_record import (
     FinishResponse,
     Predecessor,
+    RestoreRecord,
     read_restore_record,
     store_restore_record,
 )
@@ -41,6 +42,10 @@ from infra.storage.paths import is_folder
 from infra.storage.s3 import S3Path
 
 
+class _NotRetiredError(Exception):
+    """An old wallet can still pay. The message says why, and what the operator must do."""
+
+
 def predecessor_at(location: Location, cut: Cut, *, is_local: bool) -> Predecessor:
     """Describe the wallet whose cut is restored, for a later command in any working directory."""
     if isinstance(location, Folder):
@@ -48,8 +53,25 @@ def predecessor_at(location: Location, cut: Cut, *, is_local: bool) -> Predecess
     return Predecessor(f"{location}/", cut.timeline, cut.length, is_local=False)
 
 
+async def keep_restore(broker: Broker, secret: str, *, is_forced: bool = False) -> str:
+    """Let a rehearsal accept writes, and return what was done. It is idempotent.
+
+    Raise the errors of `finish_restore`.
+    """
+    record = await read_restore_record(broker)
+    if record is None or not record.is_rehearsal:
+        return "This wallet is not a rehearsal, so it accepts writes already."
+    try:
+        outcomes = await _retire_all(broker, record, secret, is_forced=is_forced)
+    except _NotRetiredError as error:
+        raise FatalError(f"The copy was not kept. {error}") from error
+    await _update_record(broker, RestoreRecord.kept)
+    next_step = "Repeat the lost writes, and then run `ewallet finish-restore`."
+    return " ".join(["The copy is kept, and accepts writes.", *outcomes, next_step])
+
+
 async def finish_restore(broker: Broker, secret: str, *, is_forced: bool = False) -> str:
-    """Finish the wallet's restore, and return what was done. It is idempotent.
+    """Finish the wallet's restore, also a rehearsal, and return what was done. It is idempotent.
 
     Raise FatalError if the old wallet is running. Unless `is_forced`, also raise it if the old
     wallet has gone on, or can't be retired. Raise BrokerError if a request to NATS fails.
@@ -59,21 +81,38 @@ async def finish_restore(broker: Broker, secret: str, *, is_forced: bool = False
         return "This wallet has no restore to finish."
     if record.is_finished:
         return "The restore is finished already."
+    try:
+        outcomes = await _retire_all(broker, record, secret, is_forced=is_forced)
+    except _NotRetiredError as error:
+        raise FatalError(f"The restore was not finished. {error}") from error
+    await _update_record(broker, lambda latest: latest.finished(unix_ms()))
+    return " ".join(["The restore is finished.", *outcomes])
+
+
+async def _update_record(broker: Broker, step: Callable[[RestoreRecord], RestoreRecord]) -> None:
+    """Read the record anew, because another command may have changed it during the retirement."""
+    if record := await read_restore_record(broker):
+        await store_restore_record(broker, step(record))
+
+
+async def _retire_all(
+    broker: Broker, record: RestoreRecord, secret: str, *, is_forced: bool
+) -> list[str]:
+    """Retire the predecessors, and return a sentence about each. Raise _NotRetiredError."""
     timeline = await wallet_timeline(broker)
-    outcomes = ["The restore is finished."]
+    outcomes = []
     for old in record.predecessors:
         try:
             outcomes.append(await _retire(old, timeline, secret, is_forced=is_forced))
         except OSError as error:
             failure = f"The old wallet can't be retired in {old.location}: {error}."
             if not is_forced:
-                raise _unfinished(
-                    f"{failure} Run `ewallet finish-restore` where that location can be written. If"
-                    " the old wallet is gone for good, add --force."
+                raise _NotRetiredError(
+                    f"{failure} Run this command where that location can be written. If the"
+                    " old wallet is gone for good, add --force."
                 ) from error
             outcomes.append(failure)
-    await store_restore_record(broker, replace(record, is_finished=True, finished_ms=unix_ms()))
-    return " ".join(outcomes)
+    return outcomes
 
 
 async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bool) -> str:
@@ -89,15 +128,15 @@ async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bo
 
     related = await in_archive_thread(superseded_by_split, location, old.timeline)
     if await is_running(location, related):
-        raise _unfinished(
+        raise _NotRetiredError(
             f"The old wallet, which is backed up in {location}, is still running. To replace it,"
-            " stop it and its backup service. A rehearsal needs no finishing."
+            " stop it and its backup service. If you are only rehearsing, delete this copy instead."
         )
     if not is_forced and await in_archive_thread(_has_gone_on, location, old, timeline, secret):
-        raise _unfinished(
+        raise _NotRetiredError(
             f"The wallet of {location} has run or been replaced since the restore, and may have"
             " payments that this one lacks. Restore again, from the latest wallet's backup. If you"
-            " have repeated those payments here too, run `ewallet finish-restore --force`."
+            " repeat those payments here too, run this command with --force."
         )
     await in_archive_thread(claim, location, timeline, secret, related, {})
     await in_archive_thread(confirm, location, timeline, secret)
@@ -116,10 +155,6 @@ def _has_gone_on(location: Location, old: Predecessor, timeline: str, secret: st
     return length_of(location, old.timeline, secret) > old.length
 
 
-def _unfinished(reason: str) -> FatalError:
-    return FatalError(f"The restore was not finished. {reason}")
-
-
 async def serve_finish_requests(broker: Broker, secret: str) -> None:
     """Begin to finish the restore whenever a proxy asks for that."""
 
@@ -127,7 +162,8 @@ async def serve_finish_requests(broker: Broker, secret: str) -> None:
         try:
             message = await finish_restore(broker, secret)
         except FatalError as error:
-            return msgspec.json.encode(FinishResponse(is_finished=False, message=str(error)))
+            why = f"{error} The command for this request is `ewallet finish-restore`."
+            return msgspec.json.encode(FinishResponse(is_finished=False, message=why))
         except BrokerError:
             return None  # the proxy's request times out, and its client retries
         return msgspec.json.encode(FinishResponse(is_finished=True, message=message))

@@ -81,8 +81,12 @@ SECTIONS: Final = {
         "restore": Subcommand(
             "operator.restore", "Restore a wallet from SOURCE, whole or up to a point in time."
         ),
+        "keep-restore": Subcommand(
+            "operator.finish_restore",
+            "Let a rehearsal's copy accept writes, and retire the old wallet.",
+        ),
         "finish-restore": Subcommand(
-            "operator.finish_restore", "Admit tokens to a restored wallet, and retire the old one."
+            "operator.finish_restore", "Admit tokens to a restored wallet."
         ),
         "split": Subcommand("operator.split", "Grow a stopped wallet to more partitions."),
         "upgrade": Subcommand(

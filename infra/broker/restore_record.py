@@ -1,6 +1,10 @@
 """The record in the wallet's bucket which says that the wallet was restored, and how far that is.
 
-    never restored ──restore──▶ unfinished ──`ewallet finish-restore`──▶ finished
+    rehearsal ──`ewallet keep-restore`──▶ unfinished ──`ewallet finish-restore`──▶ finished
+
+A restore that replaces its wallet begins as unfinished, and any other as a rehearsal. A rehearsal
+rejects every write, because the old wallet can still spend the same balances. Keeping it retires
+the old wallet, and finishing a rehearsal also keeps it.
 
 While a restore is unfinished, the operator repeats the writes that it has lost, and tokens are shut
 out. The finished record stays, also across splits, because the wallet may lack rejections for good.
@@ -9,6 +13,7 @@ Clients that count a payment's attempts must allow for that.
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from contracts.subjects import RESTORE_SUBJECT
 from infra.broker.port import Broker, FatalBrokerError
@@ -33,11 +38,21 @@ class RestoreRecord(Struct, frozen=True):
 
     is_finished: bool = False
     predecessors: tuple[Predecessor, ...] = ()
-    """The wallets that finishing retires, without those that the restore has retired, or can't."""
+    """The wallets that keeping or finishing retires, unless the restore has done so, or can't."""
     certain_ms: int = 0
     """The time from which lost writes must be repeated, Unix ms."""
     finished_ms: int = 0
     """When the restore was finished, Unix ms."""
+    is_rehearsal: bool = False
+    """Whether the wallet rejects every write. A rehearsal is never `is_finished`."""
+
+    def kept(self) -> RestoreRecord:
+        """Return the record after the predecessors have been retired."""
+        return replace(self, is_rehearsal=False, predecessors=())
+
+    def finished(self, now_ms: int) -> RestoreRecord:
+        """Return the record after the lost writes have been repeated, too."""
+        return replace(self.kept(), is_finished=True, finished_ms=now_ms)
 
 
 def begin_restore(
@@ -47,7 +62,8 @@ def begin_restore(
 
     `earlier` is the backed-up wallet's own record. If that restore was unfinished, the writes that
     it had lost may still be missing, and its predecessors can still run. Those writes are also
-    missing if `until_ms` goes back to before the finish.
+    missing if `until_ms` goes back to before the finish. The restore of a rehearsal is a rehearsal,
+    even if it replaces that one.
     """
     if until_ms is not None:
         certain_ms = min(certain_ms, until_ms)
@@ -57,7 +73,9 @@ def begin_restore(
     if loses_repeats or not earlier.is_finished:
         certain_ms = min(certain_ms, earlier.certain_ms)
     predecessors = () if earlier.is_finished else earlier.predecessors
-    return RestoreRecord(predecessors=predecessors, certain_ms=certain_ms)
+    return RestoreRecord(
+        predecessors=predecessors, certain_ms=certain_ms, is_rehearsal=earlier.is_rehearsal
+    )
 
 
 class FinishResponse(Struct, frozen=True):

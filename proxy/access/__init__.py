@@ -9,7 +9,7 @@ payment debits is checked by the writer, which knows the current owner
     keys            API keys and their storage
     key_expiry      which API keys are about to expire while a client still needs them
     tokens          verifies signed access tokens (JWT)
-    restore         follows whether a restore is unfinished, which shuts tokens out
+    restore         follows a restore: a rehearsal takes no writes, and an unfinished one no tokens
     authorization   the rules that depend on a request's content, such as granting an overdraft
     hosts           checks the `Host` and `Origin` headers
     local_user      without authentication, keeps other users of the machine out

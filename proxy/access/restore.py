@@ -9,7 +9,13 @@ import msgspec
 from contracts.subjects import FINISH_RESTORE_SUBJECT
 from infra.broker.port import Broker, BrokerError
 from infra.broker.restore_record import FinishResponse, read_restore_record
-from proxy.problems import OLD_WALLET_NOT_RETIRED, UNAVAILABLE, Problem, RestoreState
+from proxy.problems import (
+    OLD_WALLET_NOT_RETIRED,
+    RESTORE_NOT_KEPT,
+    UNAVAILABLE,
+    Problem,
+    RestoreState,
+)
 
 _REFRESH_S: Final = 2.0
 """A proxy may outlive its wallet, if the NATS servers are emptied and restored beneath it."""
@@ -25,6 +31,10 @@ class RestoreWatch:
     def __init__(self, broker: Broker | None = None) -> None:
         self.state: RestoreState | None = None
         """None if the wallet was never restored. It may lag: see `current`."""
+        self.is_rehearsal = False
+        """Whether writes are rejected. It may lag too. A rehearsal's `state` is `unfinished`,
+        because clients take that word to mean that payments may be missing.
+        """
         self._broker = broker
         self._next_load: asyncio.Event | None = None
         """Is set after the first load that has yet to start. None until `run` is called."""
@@ -45,11 +55,18 @@ class RestoreWatch:
                     await self._next_load.wait()
         return self.state
 
+    async def check_kept(self) -> None:
+        """Raise Problem if the wallet is a rehearsal. Without a fresh record, it stays one."""
+        await self.current()
+        if self.is_rehearsal:
+            raise Problem(RESTORE_NOT_KEPT)
+
     async def load(self) -> None:
         """Read the record. Raise BrokerError if that fails."""
         record = await read_restore_record(self._broker) if self._broker else None
         if record is not None:
             self.state = "finished" if record.is_finished else "unfinished"
+            self.is_rehearsal = record.is_rehearsal
 
     async def run(self) -> None:
         """Keep `state` current until cancelled."""
@@ -78,3 +95,4 @@ class RestoreWatch:
         if not response.is_finished:
             raise Problem(OLD_WALLET_NOT_RETIRED, response.message)
         self.state = "finished"
+        self.is_rehearsal = False

@@ -6,6 +6,8 @@ import { followTestClock } from "./parts/wallet_clock.js";
 
 const RESTORING = "This wallet was restored from a backup, and its latest payments may still be missing. Don't make "
   + "them again here. Its operator is repeating them, and will then run ewallet finish-restore.";
+const REHEARSING = "This wallet is a copy from a restore's rehearsal, and accepts no payments or changes. To keep it "
+  + "as the real wallet, its operator must run ewallet keep-restore.";
 
 export class Session {
   name = null; // of the client; null without authentication
@@ -114,9 +116,10 @@ export class Session {
   }
 
   /** Adopt the caller's name and scopes. Another caller must not see what the previous one has read. */
-  #apply({ name, scopes, test_clock: testClock, restore }) {
+  #apply({ name, scopes, test_clock: testClock, restore, is_rehearsal: isRehearsal }) {
     if (testClock) followTestClock(testClock);
-    this.#showNotice(restore === "unfinished" ? RESTORING : "");
+    if (isRehearsal) this.#showNotice(REHEARSING);
+    else this.#showNotice(restore === "unfinished" ? RESTORING : "");
     if (name === this.name && scopes.join() === this.#scopes?.join()) return;
     if (this.isActive) this.#end();
     this.name = name;

@@ -117,7 +117,8 @@ class Routes:
     ) -> tuple[Endpoint, Request]:
         """Return the matching endpoint, and the request with its identity and parameters.
 
-        Raise Problem if no endpoint matches, or if the request is unauthorised or invalid.
+        Raise Problem if no endpoint matches, if the request is unauthorised or invalid, or if it is
+        a write to a rehearsal.
         """
         app = self._app
         _check_framing(request)
@@ -133,6 +134,9 @@ class Routes:
             raise Problem(METHOD_NOT_ALLOWED, headers=[("Allow", ", ".join(sorted(methods)))])
         endpoint = methods[request.method]
         connection.route = endpoint.path
+        # This comes first, because a token would get `restore_unfinished`, which clients retry.
+        if app.authenticator.restore.is_rehearsal and endpoint.is_write:
+            await app.authenticator.restore.check_kept()
         identity = await app.authenticator.authorize(request, endpoint.scope, endpoint.other_scope)
         CALLER.set(identity.name)
         is_trusted = endpoint.scope is not None or app.authenticator.is_off

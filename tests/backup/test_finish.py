@@ -13,7 +13,7 @@ from backup.restore.journals import claim_location
 from backup.restore.origin import Origin
 from backup.restore.point import origin_at
 from backup.restore.split import Split
-from backup.service.finish import finish_restore, predecessor_at
+from backup.service.finish import finish_restore, keep_restore, predecessor_at
 from contracts.slot_map import SlotMap
 from infra.backup.timeline import timelines
 from infra.broker.restore_record import (
@@ -42,6 +42,14 @@ class Copy:
     async def finish(self, secret: str = SECRET, *, is_forced: bool = False) -> str:
         return await finish_restore(self.world.connect(), secret, is_forced=is_forced)
 
+    async def keep(self, *, is_forced: bool = False) -> str:
+        return await keep_restore(self.world.connect(), SECRET, is_forced=is_forced)
+
+    async def is_rehearsal(self) -> bool:
+        record = await read_restore_record(self.world.connect())
+        assert record is not None
+        return record.is_rehearsal
+
     async def is_finished(self) -> bool:
         record = await read_restore_record(self.world.connect())
         assert record is not None
@@ -54,7 +62,8 @@ class Copy:
 
 async def copy_of(wallet: ArchivedWallet, name: str = "copy", *, is_local: bool = True) -> Copy:
     cut = await wallet.back_up()
-    record = RestoreRecord(predecessors=(predecessor_at(wallet.location, cut, is_local=is_local),))
+    old = predecessor_at(wallet.location, cut, is_local=is_local)
+    record = RestoreRecord(predecessors=(old,), is_rehearsal=True)
     origin = replace(await origin_at(wallet.location, cut, None), restore=record)
     return Copy(wallet, await wallet.continued(origin, archive_in(wallet.root / name)))
 
@@ -64,7 +73,7 @@ async def wallet(tmp_path: Path) -> ArchivedWallet:
     return await new_wallet(tmp_path)
 
 
-async def test_only_finishing_retires_the_old_wallet(wallet: ArchivedWallet) -> None:
+async def test_finishing_a_rehearsal_retires_the_old_wallet(wallet: ArchivedWallet) -> None:
     copy = await copy_of(wallet)
     assert not await copy.is_finished()
     await copy.start_old()
@@ -78,17 +87,42 @@ async def test_only_finishing_retires_the_old_wallet(wallet: ArchivedWallet) -> 
     assert "finished already" in await copy.finish()
 
 
+async def test_keeping_retires_the_old_wallet_so_that_finishing_needs_nothing_of_it(
+    wallet: ArchivedWallet,
+) -> None:
+    copy = await copy_of(wallet, is_local=False)
+    assert "is retired" in await copy.keep()
+    assert not await copy.is_rehearsal()
+    assert not await copy.is_finished()
+    with pytest.raises(FatalError, match="has been replaced"):
+        await copy.start_old()
+    shutil.rmtree(wallet.location.path)
+    assert await copy.finish() == "The restore is finished."
+
+
+async def test_a_second_copy_of_one_wallet_is_kept_only_by_force(wallet: ArchivedWallet) -> None:
+    first = await copy_of(wallet, "first")
+    second = await copy_of(wallet, "second")
+    await first.keep()
+    with pytest.raises(FatalError, match=r"not kept.*been replaced since"):
+        await second.keep()
+    assert await second.is_rehearsal()
+    await second.keep(is_forced=True)
+    assert not await second.is_rehearsal()
+
+
+@pytest.mark.parametrize("step", ["keep", "finish"])
 @pytest.mark.parametrize("is_forced", [False, True])
-async def test_finishing_a_rehearsal_never_stops_a_running_wallet(
-    wallet: ArchivedWallet, *, is_forced: bool
+async def test_ending_a_rehearsal_never_stops_a_running_wallet(
+    wallet: ArchivedWallet, step: str, *, is_forced: bool
 ) -> None:
     copy = await copy_of(wallet)
     cut = await wallet.back_up()
     idle = replace(cut, number=cut.number + 1)
     asyncio.get_running_loop().call_later(10, store_cut, wallet.location, idle, SECRET)
     with pytest.raises(FatalError, match="is still running"):
-        await copy.finish(is_forced=is_forced)
-    assert not await copy.is_finished()
+        await getattr(copy, step)(is_forced=is_forced)
+    assert await copy.is_rehearsal()
     await copy.start_old()
 
 

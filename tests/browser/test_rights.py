@@ -199,6 +199,7 @@ def test_the_page_says_why_the_wallet_shuts_it_out_and_that_a_restore_is_unfinis
     expect_notice(503, {"code": "restore_unfinished", "detail": "No tokens."}, "No tokens.")
     session: dict[str, object] = {"name": "ann", "scopes": ["refund"], "restore": "unfinished"}
     expect_notice(200, session, "its latest payments may still be missing")
+    expect_notice(200, session | {"is_rehearsal": True}, "accepts no payments")
 
 
 def pay_with_a_token(browser: Browser, url: str, issuer: Issuer, name: str) -> None:

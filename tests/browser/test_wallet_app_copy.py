@@ -138,14 +138,18 @@ class Site:
         self.ewallet("backup", "export", backup)
         return backup
 
-    def restore(self, backup: Path, *, turns_clock_back: bool = False) -> None:
+    def restore(
+        self, backup: Path, *, turns_clock_back: bool = False, is_kept: bool = True
+    ) -> None:
         """Restore the wallet. A test wallet's clock goes back with it, but a real one's doesn't."""
         later = self.now() + timedelta(minutes=5)
         self.stack.stop()
         self.stack.data = self._folder / uuid4().hex[:8]
         self.ewallet("restore", backup)
+        if is_kept:
+            self.stack.keep()
         self._start_wallet()
-        if not turns_clock_back:
+        if is_kept and not turns_clock_back:
             self.operator.move_clock(later)
 
     def now(self) -> datetime:
@@ -358,6 +362,20 @@ def restore_state(wallet: WalletClient) -> str | None:
         wallet.recorded_transfer(BANK, "never-sent")
     assert missing.value.problem is not None
     return missing.value.problem.get("restore")
+
+
+@pytest.mark.parametrize("has_repeats", [False, True])
+def test_the_app_exits_on_a_rehearsal_and_does_not_keep_it(
+    site: Site, app: App, *, has_repeats: bool
+) -> None:
+    backup = site.back_up()
+    if has_repeats:
+        Caller(app).post("top-up", amount="900")
+    app.kill()
+    site.restore(backup, is_kept=False)
+    app.run(*site.options, exit_code=1)
+    assert "ewallet keep-restore" in app.log.read_text()
+    assert site.operator.session()["is_rehearsal"]
 
 
 def test_a_restore_loses_no_payment_and_adds_none(site: Site, sign_up: SignUp) -> None:

@@ -17,6 +17,7 @@ RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
 ADDED: Final[dict[str, str]] = {
     "Rejection.CAPPED_PAYEE_NOT_FIRST": "only a restricted transaction gets it",
+    "RestoreRecord.is_rehearsal": "only a restore sets it, and a restore finalizes the upgrade",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 

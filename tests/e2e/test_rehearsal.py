@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from ewallet_client import WalletClient
+from ewallet_client import UnknownOutcomeError, WalletClient
 from rig.polling import until
 from tests.e2e.cluster import Cluster, missing_for_docker
 from tests.s3.seaweed import new_prefix
@@ -98,7 +98,10 @@ def test_a_rehearsal_in_the_real_clusters_own_shell_leaves_that_cluster_alone(
 
     (url,) = re.findall(r"is starting at (\S+)\.", real.rehearse("start", source, str(secret)))
     until(lambda: is_ready(url), bool)
-    assert pay(url, "rehearsed") == "2.00"
+    with WalletClient(url, timeout_s=STALL_S_MAX) as client:
+        with pytest.raises(UnknownOutcomeError, match="restore_not_kept"):
+            client.transfer("bank", "ann", "1.00", "USD", transaction_id="rehearsed")
+        assert client.account("ann")["balance"] == "1.00"
     real.rehearse("ewallet", "verify")
     services = docker("inspect", *docker("ps", "--quiet", OF_REHEARSAL).split())
     assert source not in services

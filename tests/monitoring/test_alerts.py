@@ -440,6 +440,7 @@ FIRING: Final = [
             "low_disk",
             "jwks_stale",
             "key_expiring",
+            "restore_not_kept",
             "restore_unfinished",
             "history_downloading",
         )

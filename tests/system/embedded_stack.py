@@ -26,7 +26,7 @@ from tests.support.chained_frames import decode_event_frame
 from tests.support.journal_files import Record, block_paths, records_of, stream_folders
 from tests.support.platforms import children_of, command_of
 from tests.support.restarts import unplanned_restarts
-from tests.system.commands import environment, run
+from tests.system.commands import environment, ewallet, run
 
 
 def read_stream(folder: Path) -> Iterator[Record]:
@@ -96,6 +96,12 @@ class Stack(LocalWallet):
             assert not found, f"{log}:\n{before[-3_000:]}{found}{after[:500]}"
             restarts += unplanned_restarts(text, self._planned)[:3]
         assert not restarts, "\n".join([f"Unplanned restarts in {self.data}:", *restarts])
+
+    def keep(self) -> Self:
+        """Let a rehearsal's copy accept writes, running or stopped. That retires the old wallet."""
+        kept = ewallet("keep-restore", "--data-dir", self.data, **self._settings)
+        assert "The copy is kept" in kept
+        return self
 
     def verify(self, *options: object) -> subprocess.CompletedProcess[str]:
         """Run `ewallet verify` on the wallet, running or stopped. Retry if NATS timed out."""

@@ -93,16 +93,19 @@ def disaster(tmp_path_factory: pytest.TempPathFactory) -> Disaster:
 
 
 @pytest.fixture
-def output(disaster: Disaster, stack: Stack) -> str:
-    """Restore the backup, and return what the command printed."""
-    command = ("restore", disaster.location, "--data-dir", stack.data)
-    return ewallet(*command, EWALLET_BACKUP_SECRET_FILE=str(disaster.secret))
+def output(disaster: Disaster, stack: Stack, tmp_path: Path) -> str:
+    """Restore the backup, and return what the command printed. No old wallet is left to retire."""
+    location = shutil.copytree(disaster.location, tmp_path / "old backup")
+    command = ("restore", location, "--data-dir", stack.data)
+    printed = ewallet(*command, EWALLET_BACKUP_SECRET_FILE=str(disaster.secret))
+    shutil.rmtree(location)
+    return printed
 
 
 @pytest.fixture
 def restored(output: str, stack: Stack) -> Iterator[WalletClient]:
     assert f"ewallet up --data-dir {stack.data}" in output
-    with WalletClient(stack.start().url, timeout_s=STALL_S_MAX) as wallet:
+    with WalletClient(stack.keep().start().url, timeout_s=STALL_S_MAX) as wallet:
         yield wallet
 
 
@@ -112,7 +115,9 @@ def test_a_restore_prints_a_time_before_every_lost_write_and_the_rule(
     (time,) = re.findall(r"sure to have every write through (\S+Z)", output)
     assert datetime.fromisoformat(time) < disaster.first_lost_at
     assert f"last cut at {time}" in output
-    assert re.search("(?s)clients stopped.*original id.*unknown.*finish-restore", output)
+    assert re.search(
+        "(?s)keep-restore.*clients stopped.*original id.*unknown.*finish-restore", output
+    )
     assert "API keys" not in output, "this wallet has no authentication"
     (sequence,) = re.findall(r"Partition 0 is restored through event (\d+)", output)
     assert int(sequence) > len(BACKED_UP)

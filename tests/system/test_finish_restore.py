@@ -8,7 +8,11 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from backup.history.stored_cuts import read_cut
 from ewallet_client import RejectedError, UnknownOutcomeError, WalletClient
+from infra.backup.locations import Folder
+from infra.backup.timeline import timelines_with_cuts
+from infra.runtime.wall_clock import unix_ms
 from rig.polling import until
 from tests.proxy.access.issuer import AUDIENCE, NAME, Issuer
 from tests.system.commands import COMMAND_S_MAX, ewallet, run
@@ -58,7 +62,7 @@ def get(wallet: Stack, path: str, key: str = "", method: str = "GET") -> dict[st
 
 
 @pytest.mark.parametrize("way", ["HTTP", pytest.param("command", marks=pytest.mark.nightly)])
-def test_tokens_wait_for_the_finish_which_retires_the_old_wallet(
+def test_tokens_wait_for_the_finish(
     stacks: list[Stack], issuer: Issuer, tmp_path: Path, way: str
 ) -> None:
     old, new = stacks
@@ -80,7 +84,7 @@ def test_tokens_wait_for_the_finish_which_retires_the_old_wallet(
     assert "tokens are shut out" in printed
     assert "backups omit API keys" in printed
     assert f"ewallet finish-restore --data-dir {new.data}" in printed
-    key = new_key(new.start())
+    key = new_key(new.keep().start())
     with pytest.raises(UnknownOutcomeError, match="restore_unfinished"):
         withdraw(new, token, "again", timeout_s=2)
     assert "restore_unfinished" in str(get(new, "/readyz"))
@@ -89,31 +93,54 @@ def test_tokens_wait_for_the_finish_which_retires_the_old_wallet(
     if way == "HTTP":
         assert get(new, "/wallet/restore/finish", key, "POST") == {"status": "finished"}
     else:
-        assert "is retired" in ewallet("finish-restore", "--data-dir", new.data)
+        assert "is finished" in ewallet("finish-restore", "--data-dir", new.data)
     with pytest.raises(RejectedError, match="insufficient_funds"):
         withdraw(new, token, "again")
     assert get(new, "/session", token)["restore"] == "finished"
     assert "has been replaced" in old.refuses_to_start()
 
 
-@pytest.mark.nightly
-def test_a_rehearsal_can_replace_an_idle_wallet_once_that_has_stopped(stacks: list[Stack]) -> None:
+def test_a_rehearsal_pays_only_once_it_is_kept_which_retires_the_old_wallet(
+    stacks: list[Stack],
+) -> None:
     old, new = stacks
-    with WalletClient(old.start().url, key=new_key(old), timeout_s=COMMAND_S_MAX) as backend:
+    old_key = new_key(old.start())
+    with WalletClient(old.url, key=old_key, timeout_s=COMMAND_S_MAX) as backend:
         backend.open_account("bank", "USD", "unlimited")
-    backup = old.data / "backup"
-    before = set(backup.glob("recent/*/cuts/*[0-9]"))
-    until(lambda: set(backup.glob("recent/*/cuts/*[0-9]")) - before, bool)
-    secret = str(old.data / "backup-secret")
-    ewallet("restore", backup, "--data-dir", new.data, EWALLET_BACKUP_SECRET_FILE=secret)
-    new.start()
-    assert "is still running" in run("finish-restore", "--data-dir", new.data).stderr
+        backend.open_account("ann", "USD")
+        backend.transfer("bank", "ann", "100.00", "USD", "top-up")
+    paid_ms = unix_ms()
+    backup = Folder(old.data / "backup")
+    (timeline,) = until(lambda: timelines_with_cuts(backup), bool)
+    until(lambda: read_cut(backup, timeline, None).taken_ms, lambda cut_ms: cut_ms > paid_ms)
+    secret = {"EWALLET_BACKUP_SECRET_FILE": str(old.data / "backup-secret")}
+    printed = ewallet("restore", backup.path, "--data-dir", new.data, **secret)
+    keep = ("keep-restore", "--data-dir", new.data)
+    assert f"ewallet keep-restore --data-dir {new.data}" in printed
+
+    key = new_key(new.start())
+    withdraw(old, old_key, "withdrawal")
+    with pytest.raises(UnknownOutcomeError, match="restore_not_kept"):
+        withdraw(new, key, "withdrawal")
+    with WalletClient(new.url, key=key, timeout_s=COMMAND_S_MAX) as backend:
+        assert backend.account("ann")["balance"] == "100.00"
+        with pytest.raises(RejectedError, match="transfer_not_found"):
+            backend.recorded_transfer("ann", "withdrawal")
+    assert "restore_not_kept" in str(get(new, "/readyz"))
+    assert new.verify().returncode == 0
+
+    assert "is still running" in run(*keep, "--force").stderr
     old.stop()
-    assert "is retired" in ewallet("finish-restore", "--data-dir", new.data)
+    assert "is retired" in ewallet(*keep, "--force")  # the old wallet has paid since the restore
+    withdraw(new, key, "withdrawal")
+    assert get(new, "/session", key)["restore"] == "unfinished"
+    assert "is finished" in ewallet("finish-restore", "--data-dir", new.data)
+    with pytest.raises(RejectedError, match="insufficient_funds"):
+        withdraw(new, key, "again")
     assert "has been replaced" in old.refuses_to_start()
 
 
-def test_a_restore_of_an_unfinished_restore_owes_its_writes_and_retires_both_wallets(
+def test_a_restore_of_a_rehearsal_owes_its_writes_and_retires_both_wallets(
     tmp_path: Path,
 ) -> None:
     first, second, third = (Stack(tmp_path / name) for name in ("first", "second", "third"))
@@ -129,7 +156,7 @@ def test_a_restore_of_an_unfinished_restore_owes_its_writes_and_retires_both_wal
         first.stop()
         lost_since = restore(first, second)
         with WalletClient(second.start().url, timeout_s=COMMAND_S_MAX) as client:
-            client.open_account("ann", "USD")
+            client.account("bank")
         second.stop()
         assert restore(second, third) == lost_since
         third.start()

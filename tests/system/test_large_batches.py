@@ -185,7 +185,9 @@ async def test_large_frames_survive_a_killed_writer_a_restore_and_a_split(
         secret = {"EWALLET_BACKUP_SECRET_FILE": str(stack.data / "backup-secret")}
         ewallet("restore", stack.data / "backup", "--data-dir", restored.data, **secret)
         ewallet("split", "--partitions", 2, "--data-dir", restored.data)
-        async with AsyncWalletClient(restored.start().url, timeout_s=5 * STALL_S_MAX) as client:
+        async with AsyncWalletClient(
+            restored.keep().start().url, timeout_s=5 * STALL_S_MAX
+        ) as client:
             await pay(client)
         verified = restored.verify()
         assert verified.returncode == 0, verified.stdout

@@ -56,7 +56,7 @@ def test_a_test_wallet_survives_a_crash_a_split_and_a_restore(stack: Stack, tmp_
     restored = Stack(tmp_path / "restored")
     ewallet("restore", tmp_path / "wallet.backup", "--data-dir", restored.data)
     try:
-        assert last_at < pay(restored.start(), "after-restore") < "2022-06-02"
+        assert last_at < pay(restored.keep().start(), "after-restore") < "2022-06-02"
         move(restored, "2023-06-01T00:00:00Z")
         assert pay(restored, "moved-again").startswith("2023-06-01")
     finally:

@@ -43,7 +43,7 @@ def test_a_backup_is_rehearsed_restored_into_a_cluster_and_split_there(
     _restore_and_split_a_cluster(location, checkpoint, backup_in(tmp_path / "of the cluster"))
     shutil.rmtree(location)
     try:
-        with WalletClient(rehearsal.start().url, timeout_s=COMMAND_S_MAX) as client:
+        with WalletClient(rehearsal.keep().start().url, timeout_s=COMMAND_S_MAX) as client:
             again = client.transfer("bank", "ann", "5.00", "USD", "in-the-snapshot")
             assert again["sequence"] == paid["sequence"]
             client.transfer("bank", "ann", "1.00", "USD", "new")

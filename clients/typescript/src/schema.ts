@@ -799,9 +799,9 @@ export interface paths {
         put?: never;
         /**
          * Finish a restore, once its lost writes have been repeated
-         * @description This admits tokens again, and retires the wallet that was restored, as `ewallet finish-restore`
-         *     does. It may take 15 s. Retries are safe, and so is a request to a wallet that was never
-         *     restored. The `every-account` scope is also required.
+         * @description This admits tokens again, as `ewallet finish-restore` does. It also keeps a rehearsal's copy,
+         *     which retires the wallet that was restored. It may take 15 s. Retries are safe, and so is a
+         *     request to a wallet that was never restored. The `every-account` scope is also required.
          */
         post: operations["finish_restore"];
         delete?: never;
@@ -3908,6 +3908,8 @@ export interface components {
          * @description A client's name and scopes.
          */
         Session: {
+            /** @description `true` if the wallet is a restored copy that rejects every write, until its operator keeps it. Other wallets omit it. */
+            is_rehearsal?: boolean;
             /** @description Null if the wallet has no authentication. */
             name: string | null;
             /**
@@ -3961,7 +3963,7 @@ export interface components {
          * @description A stable [error code](/docs/errors). Later versions may add codes.
          * @enum {string}
          */
-        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "local_user_only" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "old_wallet_not_retired" | "timestamp_in_future" | "not_a_test_wallet" | "clock_out_of_range" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "capped_payee_not_first" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_replaced" | "hold_exceeded" | "hold_sources_conflict" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "restore_unfinished" | "upgrade_not_finalized" | "outcome_unknown" | "bad_gateway" | "gateway_timeout";
+        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "local_user_only" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "restore_not_kept" | "old_wallet_not_retired" | "timestamp_in_future" | "not_a_test_wallet" | "clock_out_of_range" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "capped_payee_not_first" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_replaced" | "hold_exceeded" | "hold_sources_conflict" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "restore_unfinished" | "upgrade_not_finalized" | "outcome_unknown" | "bad_gateway" | "gateway_timeout";
         /**
          * @description The [error codes](/docs/errors) with which the ledger rejects a request.
          * @enum {string}
@@ -3971,7 +3973,7 @@ export interface components {
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_payers" | "invalid_sources" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "invalid_utc_offset" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "backup_unchecked" | "restore_unfinished" | "no_stream_leader" | "server_unhealthy" | "backup_failing" | "backup_on_data_disk" | "low_disk" | "clock_skew" | "low_memory" | "history_downloading" | "jwks_stale" | "jwks_unavailable" | "key_expiring";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_payers" | "invalid_sources" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "invalid_utc_offset" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "backup_unchecked" | "restore_not_kept" | "restore_unfinished" | "no_stream_leader" | "server_unhealthy" | "backup_failing" | "backup_on_data_disk" | "low_disk" | "clock_skew" | "low_memory" | "history_downloading" | "jwks_stale" | "jwks_unavailable" | "key_expiring";
     };
     responses: never;
     parameters: never;

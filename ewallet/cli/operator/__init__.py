@@ -15,7 +15,7 @@ These write or restore a backup:
     backup_status   `ewallet backup status`
     backup_base     `ewallet backup base`
     restore         `ewallet restore`
-    finish_restore  `ewallet finish-restore`
+    finish_restore  `ewallet keep-restore` and `finish-restore`
     split           `ewallet split`
 
 These read a wallet's history:

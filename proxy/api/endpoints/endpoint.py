@@ -63,6 +63,8 @@ class Endpoint(Struct, frozen=True):
     """Whether batches may also be Arrow streams."""
     is_websocket: bool = False
     """Whether the handler lasts as long as the connection, and so doesn't count as in flight."""
+    ends_rehearsal: bool = False
+    """Whether it keeps a rehearsal, which therefore must not reject it as a write."""
     headers: tuple[str, ...] = ()
     """Names of the request headers that it reads."""
     examples: Mapping[str, Mapping[str, object]] = {}
@@ -78,6 +80,13 @@ class Endpoint(Struct, frozen=True):
     def name(self) -> str:
         """The name of the handler."""
         return self.handler.__name__
+
+    @property
+    def is_write(self) -> bool:
+        """Whether it can change the ledger. Lookups and sign-ins use POST, but can't."""
+        if self.method == "GET" or self.ends_rehearsal:
+            return False
+        return self.scope not in {None, Scope.READ}
 
 
 class EndpointSection(Struct, frozen=True):

@@ -19,9 +19,9 @@ class RestoreFinished(TypedDict):
 async def finish_restore(app: App, request: Request) -> WholeResponse:
     """Finish a restore, once its lost writes have been repeated.
 
-    This admits tokens again, and retires the wallet that was restored, as `ewallet finish-restore`
-    does. It may take 15 s. Retries are safe, and so is a request to a wallet that was never
-    restored. The `every-account` scope is also required.
+    This admits tokens again, as `ewallet finish-restore` does. It also keeps a rehearsal's copy,
+    which retires the wallet that was restored. It may take 15 s. Retries are safe, and so is a
+    request to a wallet that was never restored. The `every-account` scope is also required.
     """
     check_reads_all(request.identity)
     await app.authenticator.restore.finish()
@@ -40,6 +40,7 @@ RESTORES: Final = EndpointSection(
             Scope.ISSUE,
             replies=(Reply(200, "No restore is unfinished.", (RestoreFinished,)),),
             problems=(problems.OLD_WALLET_NOT_RETIRED, problems.UNAVAILABLE),
+            ends_rehearsal=True,
         ),
     ),
 )

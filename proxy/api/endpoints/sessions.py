@@ -37,6 +37,15 @@ class Session(TypedDict):
         Annotated[Timestamp, Meta(description="A test wallet's time. Other wallets omit it.")]
     ]
     restore: NotRequired[RestoreState]
+    is_rehearsal: NotRequired[
+        Annotated[
+            bool,
+            Meta(
+                description="`true` if the wallet is a restored copy that rejects every write,"
+                " until its operator keeps it. Other wallets omit it."
+            ),
+        ]
+    ]
 
 
 async def session(app: App, request: Request) -> WholeResponse:
@@ -77,6 +86,8 @@ async def _respond(app: App, identity: Identity, headers: HeaderLines = ()) -> W
         body["test_clock"] = format_timestamp(app.now_ms())
     if restore := await app.authenticator.restore.current():
         body["restore"] = restore
+    if app.authenticator.restore.is_rehearsal:
+        body["is_rehearsal"] = True
     return json_response(200, body, headers)
 
 

@@ -57,7 +57,7 @@ async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
     restored = Stack(tmp_path / "restored")
     ewallet("restore", file, "--data-dir", restored.data)
     try:
-        await _check(restored.start())
+        await _check(restored.keep().start())
     finally:
         restored.end()
 
