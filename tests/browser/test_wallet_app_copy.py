@@ -365,17 +365,23 @@ def restore_state(wallet: WalletClient) -> str | None:
 
 
 @pytest.mark.parametrize("has_repeats", [False, True])
-def test_the_app_exits_on_a_rehearsal_and_does_not_keep_it(
+def test_the_app_exits_on_a_rehearsal_until_an_operator_keeps_it(
     site: Site, app: App, *, has_repeats: bool
 ) -> None:
     backup = site.back_up()
     if has_repeats:
         Caller(app).post("top-up", amount="900")
     app.kill()
+    later = site.now() + timedelta(minutes=5)
     site.restore(backup, is_kept=False)
-    app.run(*site.options, exit_code=1)
-    assert "ewallet keep-restore" in app.log.read_text()
-    assert site.operator.session()["is_rehearsal"]
+    try:
+        assert "ewallet keep-restore" in app.run(*site.options)
+        assert site.operator.session()["is_rehearsal"]
+    finally:  # the other tests share this wallet
+        site.stack.keep()
+        site.operator.move_clock(later)
+    site.start_app()
+    assert restore_state(site.operator) == "finished"
 
 
 def test_a_restore_loses_no_payment_and_adds_none(site: Site, sign_up: SignUp) -> None:
