@@ -55,7 +55,7 @@ def read_head(location: Location, timeline: str, secret: str) -> Head | None:
 def read_heads(location: Location, timelines: Iterable[str], secret: str) -> list[Head]:
     """Return the heads that a restore must close, oldest first."""
     heads = (read_head(location, each, secret) for each in sorted(timelines, key=int))
-    return [head for head in heads if head and not _is_closed_for_good(location, head.cut)]
+    return [head for head in heads if head and not final_closer(location, head.cut)]
 
 
 def is_newest(location: Location, cut: Cut) -> bool:
@@ -98,9 +98,10 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
             closer = closer_of(location, old, cut.closure)
             if closer and closer != timeline and closer not in lengths:
                 raise FatalError(overtaken_message(location, closer))
-            if _is_closed_for_good(location, cut) or (closer == timeline and not is_final):
+            if final_closer(location, cut) or (closer == timeline and not is_final):
                 break
-            if head.secret and cut.length > lengths[old]:
+            has_grown = bool(head.secret) and cut.length > lengths[old]
+            if has_grown and closer != timeline:
                 raise FatalError(outrun_message(location, old))
             promise = "" if is_final else cut.complete_in
             if _append(location, head, Closure(timeline, is_final), promise):
@@ -121,9 +122,11 @@ def withdraw_promise(location: Location, timeline: str, secret: str) -> None:
         close_predecessors(location, timeline, secret, is_final=True)
 
 
-def _is_closed_for_good(location: Location, cut: Cut) -> bool:
-    is_final = cut.closure is not None and cut.closure.is_final
-    return is_final and bool(closer_of(location, cut.timeline, cut.closure))
+def final_closer(location: Location, cut: Cut) -> str:
+    """Return the timeline that has closed a newest cut's timeline for good, or ""."""
+    if cut.closure and cut.closure.is_final:
+        return closer_of(location, cut.timeline, cut.closure)
+    return ""
 
 
 def _append(location: Location, head: Head, closure: Closure | None, complete_in: str) -> bool:

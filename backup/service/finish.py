@@ -8,12 +8,20 @@ The commands call `keep_restore` and `finish_restore` themselves. A proxy has ne
 the right to write a location, so it asks the backup service.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
 
 from backup.history.activity import is_running
+from backup.history.fence import (
+    Head,
+    close,
+    close_predecessors,
+    final_closer,
+    read_head,
+    read_heads,
+)
 from backup.history.stored_cuts import Cut
 from contracts.subjects import FINISH_RESTORE_SUBJECT
 from infra.backup.archive import in_archive_thread
@@ -35,6 +43,7 @@ from infra.broker.restore_record import (
     read_restore_record,
     store_restore_record,
 )
+from infra.broker.stored_ends import await_stored_bucket
 from infra.recovery.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
@@ -60,6 +69,7 @@ async def keep_restore(broker: Broker, secret: str, *, is_forced: bool = False) 
     """
     record = await read_restore_record(broker)
     if record is None or not record.is_rehearsal:
+        await _await_backup(broker)
         return "This wallet is not a rehearsal, so it accepts writes already."
     try:
         outcomes = await _retire_all(broker, record, secret, is_forced=is_forced)
@@ -80,6 +90,7 @@ async def finish_restore(broker: Broker, secret: str, *, is_forced: bool = False
     if record is None:
         return "This wallet has no restore to finish."
     if record.is_finished:
+        await _await_backup(broker)
         return "The restore is finished already."
     try:
         outcomes = await _retire_all(broker, record, secret, is_forced=is_forced)
@@ -93,6 +104,16 @@ async def _update_record(broker: Broker, step: Callable[[RestoreRecord], Restore
     """Read the record anew, because another command may have changed it during the retirement."""
     if record := await read_restore_record(broker):
         await store_restore_record(broker, step(record))
+    await _await_backup(broker)
+
+
+async def _await_backup(broker: Broker) -> None:
+    """Raise FatalError unless the backup of a waiting wallet has the record, or gets it soon."""
+    if not await await_stored_bucket(broker):
+        raise FatalError(
+            "The step is in force, but the backup doesn't have it yet, so a restore would undo it."
+            " Run it again once the backup works."
+        )
 
 
 async def _retire_all(
@@ -127,6 +148,7 @@ async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bo
         raise OSError("its backup has another secret")
 
     related = await in_archive_thread(superseded_by_split, location, old.timeline)
+    heads = await in_archive_thread(read_heads, location, related, secret)
     if await is_running(location, related):
         raise _NotRetiredError(
             f"The old wallet, which is backed up in {location}, is still running. To replace it,"
@@ -139,8 +161,20 @@ async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bo
             " repeat those payments here too, run this command with --force."
         )
     await in_archive_thread(claim, location, timeline, secret, related, {})
+    await in_archive_thread(_close_for_good, location, heads, timeline, secret)
     await in_archive_thread(confirm, location, timeline, secret)
     return f"The old wallet, which is backed up in {location}, is retired and won't start again."
+
+
+def _close_for_good(location: Location, heads: Iterable[Head], timeline: str, secret: str) -> None:
+    try:
+        for head in heads:
+            close(location, head, timeline)
+        close_predecessors(location, timeline, secret, is_final=True)
+    except FatalError as error:
+        raise _NotRetiredError(
+            f"The wallet of {location} has just run, or another restore is taking its place."
+        ) from error
 
 
 def _has_backup(location: Location, timeline: str) -> bool:
@@ -151,6 +185,9 @@ def _has_backup(location: Location, timeline: str) -> bool:
 
 def _has_gone_on(location: Location, old: Predecessor, timeline: str, secret: str) -> bool:
     if successor_of(location, old.timeline, secret) not in {None, timeline}:
+        return True
+    head = read_head(location, old.timeline, secret)
+    if head and final_closer(location, head.cut) not in {"", timeline}:  # it is about to confirm
         return True
     return length_of(location, old.timeline, secret) > old.length
 

@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from backup.history.stored_cuts import read_cut
 from ewallet_client import UnavailableError, UnknownOutcomeError, WalletClient
+from infra.backup.locations import Folder
+from infra.backup.timeline import timelines_with_cuts
 from rig.polling import until
 from tests.support.backup_settings import backup_in
 from tests.system.commands import ewallet, run
@@ -241,3 +244,16 @@ def test_a_second_service_for_the_same_location_is_refused(wallet, settings):
     ended = run("backup", "run", "--data-dir", wallet.data, **settings)
     assert ended.returncode == os.EX_CONFIG
     assert "`ewallet up` runs the backup service" in ended.stderr
+
+
+def test_keeping_a_rehearsal_fences_the_old_wallet(wallet, location, settings, stacks, check):
+    copy = stacks("copy", EWALLET_BACKUP="")
+    (service,) = wallet.pids("backup")
+    os.kill(service, signal.SIGSTOP)
+    wallet.plan_restarts("backup", "writer")
+    elsewhere = settings | {"EWALLET_BACKUP": ""}
+    ewallet("restore", location, "--data-dir", copy.data, **elsewhere)
+    assert "is retired" in ewallet("keep-restore", "--data-dir", copy.data, **elsewhere)
+    assert NOT_WAITING in check(location)
+    (timeline,) = timelines_with_cuts(Folder(location))
+    assert read_cut(Folder(location), timeline, None).closure.is_final
