@@ -62,7 +62,7 @@ async def test_the_backup_service_reports_its_frozen_disk_and_then_catches_up(
 ) -> None:
     location = disk.path / "backup"
     location.mkdir()
-    stack = Stack(tmp_path / "wallet", EWALLET_BACKUP=str(location))
+    stack = Stack(tmp_path / "wallet", EWALLET_BACKUP=str(location), EWALLET_BACKUP_WAIT="0")
     try:
         read_log = DataFolder(stack.start().data).log("backup").read_text
         until(read_log, lambda log: "up to date" in log)
@@ -83,7 +83,7 @@ def test_a_backup_service_that_starts_on_a_hung_mount_says_so_until_it_is_back(
 ) -> None:
     location = tmp_path / "backup"
     location.mkdir()
-    stack = Stack(tmp_path / "wallet", EWALLET_BACKUP=str(location))
+    stack = Stack(tmp_path / "wallet", EWALLET_BACKUP=str(location), EWALLET_BACKUP_WAIT="0")
     try:
         read_log = DataFolder(stack.start().data).log("backup").read_text
         until(read_log, lambda log: "up to date" in log)

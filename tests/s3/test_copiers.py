@@ -91,6 +91,7 @@ async def test_the_backup_of_four_groups_verifies_restores_and_splits_exactly_af
     stack, restored = stacks
     bucket = Bucket(new_prefix())
     settings = backup_in(tmp_path) | {"EWALLET_BACKUP": str(bucket), "EWALLET_JOURNAL_KEEP": "1MB"}
+    settings["EWALLET_BACKUP_WAIT"] = "0"  # a wallet that waits has no copiers
     stack.configure(**settings).start(f"--partitions={PARTITIONS}", f"--groups={GROUPS}")
     books = Books()
     seen: dict[str, list[Decimal]] = {each: [] for each in WATCHED}

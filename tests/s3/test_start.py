@@ -61,8 +61,25 @@ def test_a_store_without_conditional_writes_stops_the_start_before_an_upgrade_is
     wallet.await_output("backed up to")
 
 
-def test_failing_uploads_postpone_the_finalization_but_no_payment(s3, wallet, previous):
+def test_failing_uploads_postpone_the_finalization_and_with_it_all_that_is_new(
+    s3, wallet, prefix, previous
+):
     give_ann_100(run_previous(wallet, previous)).stop()
+    before = prefix.names()
+    faults = {"put": error(503, "SlowDown")}
+    with relay(s3, faults.get) as endpoint:
+        start_waiting(wallet.configure(AWS_ENDPOINT_URL=endpoint))
+        assert cluster_version(wallet) == str(OLDEST_COMPATIBLE)
+        assert prefix.names() == before
+        faults.clear()
+        wallet.await_ready()
+        spend(wallet)
+        wallet.stop()
+
+
+def test_without_waiting_failing_uploads_postpone_no_payment(s3, wallet, previous):
+    give_ann_100(run_previous(wallet, previous)).stop()
+    wallet.configure(EWALLET_BACKUP_WAIT="0")
     faults = {"put": error(503, "SlowDown")}
     with relay(s3, faults.get) as endpoint:
         spend(wallet.configure(AWS_ENDPOINT_URL=endpoint).start())
