@@ -24,7 +24,7 @@ with `infra/`, `reader/`, `writer/` or `ewallet/` are in this package.
        │  restore/point.py             chooses the cut's end, or an earlier time
        ▼
     origin                             restore/origin.py; restore/split.py adds a split's frames
-       │  restore/journals.py          follows the steps of ewallet/cli/operator/restore.py
+       │  restore/journals.py          follows the steps of ewallet/cli/operator/restore/
        ▼
     new journal in NATS                inherits the parts through infra/backup/lineage.py
 

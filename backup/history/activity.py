@@ -4,20 +4,24 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
+from math import ceil
 from typing import Final
 
 from backup.history.stored_cuts import IDLE_CUT_MS, Cut, load_cut
 from infra.backup.archive import in_archive_thread
 from infra.backup.locations import Location
 from infra.backup.timeline import BrokenSealError, cut_numbers
+from infra.broker.stored_ends import LEASE_S
 from infra.runtime.wall_clock import unix_ms
 
 _log = logging.getLogger(__name__)
 
 _RECENT_CUT_MS: Final = 60_000
 """A wallet whose newest cut is older has stopped, even allowing for its host's clock."""
-_SILENCE_S: Final = IDLE_CUT_MS // 1_000 + 3
-"""A running wallet stores another cut within this time, even if it is idle."""
+_SILENCE_S: Final = max(IDLE_CUT_MS // 1_000 + 3, ceil(LEASE_S) + 2)
+"""A running wallet stores another cut within this time, even if it is idle. The lease of one that
+is cut off has run out by then, and so has the second for which an only reader skips its check.
+"""
 
 
 async def is_running(location: Location, timelines: Collection[str]) -> bool:

@@ -8,7 +8,6 @@ with one more event per partition, which says which accounts that partition keep
     completeness decides whether the restore is lossless
     origin       describes that point in each old journal
     journals     creates the new journals
-    rehearsal    tells whether a backup file's restore replaces a wallet
     takeover     makes the new wallet the owner of a location, and fences the old one
     split        adds the events of a split
     file_import  converts a backup file into parts, so that it is restored like a backup

@@ -1,13 +1,14 @@
 """How a restore takes a location over: it claims the timelines there, and fences them."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple, Self
 
 from backup.history.fence import Head, close, gone_on_error, read_heads
-from backup.history.stored_cuts import Cut
+from backup.history.stored_cuts import Cut, load_cut
 from backup.restore.journals import claim_location
 from infra.backup.archive import in_archive_thread
 from infra.backup.locations import Location
+from infra.backup.timeline import BrokenSealError, cut_numbers
 from infra.broker.port import Broker
 from infra.recovery.backup_check import wallet_timeline
 
@@ -44,3 +45,25 @@ class Takeover(NamedTuple):
         timeline = await wallet_timeline(broker)
         for head in self.heads:
             await in_archive_thread(close, location, head, timeline)
+
+
+def supersedes_paying_wallet(location: Location | None, superseded: Collection[str]) -> bool:
+    """Return whether one of these timelines has a backup, and is not a rehearsal's. Blocks.
+
+    A backup file doesn't name its timeline, so its restore can only go by what it supersedes. Raise
+    OSError if the location can't be read.
+    """
+    if location is None:
+        return False
+    return any(_may_pay(location, timeline) for timeline in superseded)
+
+
+def _may_pay(location: Location, timeline: str) -> bool:
+    numbers = cut_numbers(location, timeline)
+    if not numbers:  # a restore that was interrupted, or never started
+        return False
+    try:
+        record = load_cut(location, timeline, numbers[-1], secret=None).restore
+    except BrokenSealError:
+        return True
+    return record is None or not record.is_rehearsal

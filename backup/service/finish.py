@@ -43,7 +43,7 @@ from infra.broker.restore_record import (
     read_restore_record,
     store_restore_record,
 )
-from infra.broker.stored_ends import await_stored_bucket
+from infra.broker.stored_ends import await_stored_revision
 from infra.recovery.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
@@ -109,7 +109,7 @@ async def _update_record(broker: Broker, step: Callable[[RestoreRecord], Restore
 
 async def _await_backup(broker: Broker) -> None:
     """Raise FatalError unless the backup of a waiting wallet has the record, or gets it soon."""
-    if not await await_stored_bucket(broker):
+    if not await await_stored_revision(broker):
         raise FatalError(
             "The step is in force, but the backup doesn't have it yet, so a restore would undo it."
             " Run it again once the backup works."

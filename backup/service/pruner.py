@@ -28,9 +28,10 @@ _FENCE: Final = b"This cut is superseded. Its name fences a backup service, so d
 async def prune_cuts(
     location: Location, newest: Cut, oldest_kept: int, *, has_tails: bool, bookmark_step: int
 ) -> None:
-    """Delete the cuts before number `oldest_kept`, which is at least 2. Fences only shrink.
+    """Delete the cuts before number `oldest_kept`, which is at least 2.
 
-    The bookmark moves only by `bookmark_step` cuts or more, because a bucket keeps its versions.
+    A fence's content is replaced by a tombstone, so that its name stays taken. The bookmark moves
+    only by `bookmark_step` cuts or more, because a bucket keeps its versions.
 
     Raise OSError if the location fails or forbids deleting.
     """

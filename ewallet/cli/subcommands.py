@@ -79,7 +79,8 @@ SECTIONS: Final = {
             "Run the backup service, inspect a backup, start it afresh, or export it as a file.",
         ),
         "restore": Subcommand(
-            "operator.restore", "Restore a wallet from SOURCE, whole or up to a point in time."
+            "operator.restore.command",
+            "Restore a wallet from SOURCE, whole or up to a point in time.",
         ),
         "keep-restore": Subcommand(
             "operator.finish_restore",

@@ -30,7 +30,7 @@ A restore first watches the location for longer (`backup.history.activity`).
 CUT_WAIT_S: Final = 5.0
 """A command that has waited this long for a cut of the journals takes that for an outage."""
 
-BUCKET_WAIT_S: Final = 10.0
+REVISION_WAIT_S: Final = 10.0
 """How long a change to the bucket `WALLET` waits for a cut. The service restarts sooner."""
 
 _RETRY_S: Final = 0.1
@@ -98,7 +98,7 @@ async def await_stored_ends(
     return newest
 
 
-async def await_stored_bucket(broker: Broker, timeout_s: float = BUCKET_WAIT_S) -> bool:
+async def await_stored_revision(broker: Broker, timeout_s: float = REVISION_WAIT_S) -> bool:
     """Wait for a cut with all changes so far to the bucket `WALLET`. Return False on a timeout.
 
     In a wallet that doesn't wait for its backup, return True at once. Raise BrokerError if NATS

@@ -16,13 +16,11 @@ LOSSLESS = Circumstances(
     target=OWN,
     is_current=True,
     has_secret=True,
-    has_until=False,
-    is_declared_incomplete=False,
 )
 DOUBTS = {
     "rehearsal": ({"target": ""}, "the old wallet can go on"),
     "another location": ({"target": COPY}, "the old wallet can go on"),
-    "point in time": ({"has_until": True}, "--until"),
+    "point in time": ({"until_ms": 0}, "--until"),
     "declared": ({"is_declared_incomplete": True}, "--incomplete"),
     "no secret": ({"has_secret": False}, "nothing authenticates"),
     "replaced timeline": ({"is_current": False}, "another timeline"),
@@ -40,6 +38,13 @@ def test_a_takeover_of_the_promised_location_is_lossless():
 def test_each_doubt_makes_a_restore_incomplete_and_is_named(case):
     changes, reason = DOUBTS[case]
     assert reason in why_incomplete(LOSSLESS._replace(**changes))
+
+
+@pytest.mark.parametrize("case", DOUBTS)
+def test_a_split_loses_writes_only_through_an_option(case):
+    changes, _ = DOUBTS[case]
+    is_incomplete = case in {"point in time", "declared", "no secret"}
+    assert bool(why_incomplete(LOSSLESS._replace(is_split=True, **changes))) == is_incomplete
 
 
 @pytest.mark.parametrize("seed", range(20))

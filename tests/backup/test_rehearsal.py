@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from backup.history.stored_cuts import store_cut
-from backup.restore.rehearsal import supersedes_paying_wallet
+from backup.restore.takeover import supersedes_paying_wallet
 from backup.service.finish import finish_restore, keep_restore
 from infra.backup.succession import claim
 from infra.backup.timeline import cut_name

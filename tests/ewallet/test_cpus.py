@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.up import default_proxies
+from ewallet.embedded.programs import default_proxies
 from ewallet.host.cpus import cpu_quotas
 from ewallet.nats.server import with_cpu_limit
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from ewallet.embedded.programs import await_ready_line
 from ewallet.embedded.supervisor import Children, supervise
-from ewallet.embedded.up import await_ready_line
 from ewallet.host.child import Child, Program
 from ewallet.host.data_folder import LOG_BYTES_MAX
 from infra.runtime.process import FatalError
@@ -381,7 +381,7 @@ from pathlib import Path
 import uvloop
 from ewallet.host.child import Child, Program
 from ewallet.embedded.supervisor import Children, supervise
-from ewallet.embedded.up import await_ready_line
+from ewallet.embedded.programs import await_ready_line
 
 async def main(script, trace):
     children = [

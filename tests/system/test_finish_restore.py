@@ -82,7 +82,7 @@ def test_tokens_wait_for_the_finish(
     secret = str(old.data / "backup-secret")
     printed = ewallet("restore", backup, "--data-dir", new.data, EWALLET_BACKUP_SECRET_FILE=secret)
     assert "tokens are shut out" in printed
-    assert "backups omit API keys" in printed
+    assert "omits the API keys" in printed
     assert f"ewallet finish-restore --data-dir {new.data}" in printed
     key = new_key(new.keep().start())
     with pytest.raises(UnknownOutcomeError, match="restore_unfinished"):

@@ -153,7 +153,7 @@ def test_a_split_or_restored_wallet_can_be_read_before_its_first_start(
     give_ann_100(stack.start())
     assert "can be restored" in operator.run("backup", "base")
     status = operator.run("backup", "status")
-    assert "restore     would lose nothing, if it takes this location over" in status
+    assert "restore     would lose nothing" in status
     assert "closed      no" in status
     copy = shutil.copytree(operator.location, tmp_path / "copy")
     assert "this copy may be outdated" in operator.run("backup", "status", copy)

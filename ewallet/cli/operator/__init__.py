@@ -14,7 +14,7 @@ These write or restore a backup:
     backup          `ewallet backup`
     backup_status   `ewallet backup status`
     backup_base     `ewallet backup base`
-    restore         `ewallet restore`
+    restore/        `ewallet restore`
     finish_restore  `ewallet keep-restore` and `finish-restore`
     split           `ewallet split`
 

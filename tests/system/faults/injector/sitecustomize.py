@@ -12,6 +12,7 @@ file, and raises an error whose message is "injected". The sites are:
 import errno
 import os
 import sys
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
@@ -58,21 +59,20 @@ def _intercept_turns() -> None:
     FairQueue.take = failing_take  # type: ignore[method-assign, assignment]
 
 
-def _intercept_check(name: str) -> None:
-    from ewallet.embedded import up  # noqa: PLC0415  # only the supervisor needs it
-
-    check = getattr(up, name)
+def _intercept_check(module_name: str, name: str) -> None:
+    module = import_module(f"ewallet.embedded.{module_name}")
+    check = getattr(module, name)
 
     def failing_check(*arguments: Any, **options: Any) -> Any:
         _raise_if_armed(name, MemoryError("injected"))
         return check(*arguments, **options)
 
-    setattr(up, name, failing_check)
+    setattr(module, name, failing_check)
 
 
 if _ROLE == "up":
-    _intercept_check("_finalize_upgrade")
-    _intercept_check("_look_at_backup")
+    _intercept_check("up", "_finalize_upgrade")
+    _intercept_check("announcement", "_look_at_backup")
 if _ROLE in {"writer", "reader"}:
     _intercept_marks()
 if _ROLE == "writer":
