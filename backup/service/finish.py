@@ -1,19 +1,27 @@
-"""Finishes a restore: retires the old wallet, and then admits tokens to the new one.
+"""Keeps and finishes a restore. Both first retire the old wallet, and then open the new one.
 
 A restore into the old wallet's location has already claimed that location. A restore into another
-one may be a rehearsal, so only finishing it stores the claim in the old location. The old wallet's
+one is a rehearsal, so only keeping it stores the claim in the old location. The old wallet's
 writers find the claim there, at their start or within seconds (`infra.backup.succession`).
 
-`ewallet finish-restore` calls `finish_restore` itself. A proxy has neither the secret nor the right
-to write a location, so it asks the backup service.
+The commands call `keep_restore` and `finish_restore` themselves. A proxy has neither the secret nor
+the right to write a location, so it asks the backup service.
 """
 
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from backup.history.activity import is_running
+from backup.history.fence import (
+    Head,
+    close,
+    close_predecessors,
+    final_closer,
+    read_head,
+    read_heads,
+)
 from backup.history.stored_cuts import Cut
 from contracts.subjects import FINISH_RESTORE_SUBJECT
 from infra.backup.archive import in_archive_thread
@@ -31,14 +39,20 @@ from infra.broker.port import Broker, BrokerError
 from infra.broker.restore_record import (
     FinishResponse,
     Predecessor,
+    RestoreRecord,
     read_restore_record,
     store_restore_record,
 )
+from infra.broker.stored_ends import await_stored_revision
 from infra.recovery.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.paths import is_folder
 from infra.storage.s3 import S3Path
+
+
+class _NotRetiredError(Exception):
+    """An old wallet can still pay. The message says why, and what the operator must do."""
 
 
 def predecessor_at(location: Location, cut: Cut, *, is_local: bool) -> Predecessor:
@@ -48,8 +62,26 @@ def predecessor_at(location: Location, cut: Cut, *, is_local: bool) -> Predecess
     return Predecessor(f"{location}/", cut.timeline, cut.length, is_local=False)
 
 
+async def keep_restore(broker: Broker, secret: str, *, is_forced: bool = False) -> str:
+    """Let a rehearsal accept writes, and return what was done. It is idempotent.
+
+    Raise the errors of `finish_restore`.
+    """
+    record = await read_restore_record(broker)
+    if record is None or not record.is_rehearsal:
+        await _await_backup(broker)
+        return "This wallet is not a rehearsal, so it accepts writes already."
+    try:
+        outcomes = await _retire_all(broker, record, secret, is_forced=is_forced)
+    except _NotRetiredError as error:
+        raise FatalError(f"The copy was not kept. {error}") from error
+    await _update_record(broker, RestoreRecord.kept)
+    next_step = "Repeat the lost writes, and then run `ewallet finish-restore`."
+    return " ".join(["The copy is kept, and accepts writes.", *outcomes, next_step])
+
+
 async def finish_restore(broker: Broker, secret: str, *, is_forced: bool = False) -> str:
-    """Finish the wallet's restore, and return what was done. It is idempotent.
+    """Finish the wallet's restore, also a rehearsal, and return what was done. It is idempotent.
 
     Raise FatalError if the old wallet is running. Unless `is_forced`, also raise it if the old
     wallet has gone on, or can't be retired. Raise BrokerError if a request to NATS fails.
@@ -58,22 +90,50 @@ async def finish_restore(broker: Broker, secret: str, *, is_forced: bool = False
     if record is None:
         return "This wallet has no restore to finish."
     if record.is_finished:
+        await _await_backup(broker)
         return "The restore is finished already."
+    try:
+        outcomes = await _retire_all(broker, record, secret, is_forced=is_forced)
+    except _NotRetiredError as error:
+        raise FatalError(f"The restore was not finished. {error}") from error
+    await _update_record(broker, lambda latest: latest.finished(unix_ms()))
+    return " ".join(["The restore is finished.", *outcomes])
+
+
+async def _update_record(broker: Broker, step: Callable[[RestoreRecord], RestoreRecord]) -> None:
+    """Read the record anew, because another command may have changed it during the retirement."""
+    if record := await read_restore_record(broker):
+        await store_restore_record(broker, step(record))
+    await _await_backup(broker)
+
+
+async def _await_backup(broker: Broker) -> None:
+    """Raise FatalError unless the backup of a waiting wallet has the record, or gets it soon."""
+    if not await await_stored_revision(broker):
+        raise FatalError(
+            "The step is in force, but the backup doesn't have it yet, so a restore would undo it."
+            " Run it again once the backup works."
+        )
+
+
+async def _retire_all(
+    broker: Broker, record: RestoreRecord, secret: str, *, is_forced: bool
+) -> list[str]:
+    """Retire the predecessors, and return a sentence about each. Raise _NotRetiredError."""
     timeline = await wallet_timeline(broker)
-    outcomes = ["The restore is finished."]
+    outcomes = []
     for old in record.predecessors:
         try:
             outcomes.append(await _retire(old, timeline, secret, is_forced=is_forced))
         except OSError as error:
             failure = f"The old wallet can't be retired in {old.location}: {error}."
             if not is_forced:
-                raise _unfinished(
-                    f"{failure} Run `ewallet finish-restore` where that location can be written. If"
-                    " the old wallet is gone for good, add --force."
+                raise _NotRetiredError(
+                    f"{failure} Run this command where that location can be written. If the"
+                    " old wallet is gone for good, add --force."
                 ) from error
             outcomes.append(failure)
-    await store_restore_record(broker, replace(record, is_finished=True, finished_ms=unix_ms()))
-    return " ".join(outcomes)
+    return outcomes
 
 
 async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bool) -> str:
@@ -88,20 +148,33 @@ async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bo
         raise OSError("its backup has another secret")
 
     related = await in_archive_thread(superseded_by_split, location, old.timeline)
+    heads = await in_archive_thread(read_heads, location, related, secret)
     if await is_running(location, related):
-        raise _unfinished(
+        raise _NotRetiredError(
             f"The old wallet, which is backed up in {location}, is still running. To replace it,"
-            " stop it and its backup service. A rehearsal needs no finishing."
+            " stop it and its backup service. If you are only rehearsing, delete this copy instead."
         )
     if not is_forced and await in_archive_thread(_has_gone_on, location, old, timeline, secret):
-        raise _unfinished(
+        raise _NotRetiredError(
             f"The wallet of {location} has run or been replaced since the restore, and may have"
             " payments that this one lacks. Restore again, from the latest wallet's backup. If you"
-            " have repeated those payments here too, run `ewallet finish-restore --force`."
+            " repeat those payments here too, run this command with --force."
         )
     await in_archive_thread(claim, location, timeline, secret, related, {})
+    await in_archive_thread(_close_for_good, location, heads, timeline, secret)
     await in_archive_thread(confirm, location, timeline, secret)
     return f"The old wallet, which is backed up in {location}, is retired and won't start again."
+
+
+def _close_for_good(location: Location, heads: Iterable[Head], timeline: str, secret: str) -> None:
+    try:
+        for head in heads:
+            close(location, head, timeline)
+        close_predecessors(location, timeline, secret, is_final=True)
+    except FatalError as error:
+        raise _NotRetiredError(
+            f"The wallet of {location} has just run, or another restore is taking its place."
+        ) from error
 
 
 def _has_backup(location: Location, timeline: str) -> bool:
@@ -113,11 +186,10 @@ def _has_backup(location: Location, timeline: str) -> bool:
 def _has_gone_on(location: Location, old: Predecessor, timeline: str, secret: str) -> bool:
     if successor_of(location, old.timeline, secret) not in {None, timeline}:
         return True
+    head = read_head(location, old.timeline, secret)
+    if head and final_closer(location, head.cut) not in {"", timeline}:  # it is about to confirm
+        return True
     return length_of(location, old.timeline, secret) > old.length
-
-
-def _unfinished(reason: str) -> FatalError:
-    return FatalError(f"The restore was not finished. {reason}")
 
 
 async def serve_finish_requests(broker: Broker, secret: str) -> None:
@@ -127,7 +199,8 @@ async def serve_finish_requests(broker: Broker, secret: str) -> None:
         try:
             message = await finish_restore(broker, secret)
         except FatalError as error:
-            return msgspec.json.encode(FinishResponse(is_finished=False, message=str(error)))
+            why = f"{error} The command for this request is `ewallet finish-restore`."
+            return msgspec.json.encode(FinishResponse(is_finished=False, message=why))
         except BrokerError:
             return None  # the proxy's request times out, and its client retries
         return msgspec.json.encode(FinishResponse(is_finished=True, message=message))

@@ -79,10 +79,15 @@ SECTIONS: Final = {
             "Run the backup service, inspect a backup, start it afresh, or export it as a file.",
         ),
         "restore": Subcommand(
-            "operator.restore", "Restore a wallet from SOURCE, whole or up to a point in time."
+            "operator.restore.command",
+            "Restore a wallet from SOURCE, whole or up to a point in time.",
+        ),
+        "keep-restore": Subcommand(
+            "operator.finish_restore",
+            "Let a rehearsal's copy accept writes, and retire the old wallet.",
         ),
         "finish-restore": Subcommand(
-            "operator.finish_restore", "Admit tokens to a restored wallet, and retire the old one."
+            "operator.finish_restore", "Admit tokens to a restored wallet."
         ),
         "split": Subcommand("operator.split", "Grow a stopped wallet to more partitions."),
         "upgrade": Subcommand(
