@@ -26,8 +26,8 @@ from contracts.subjects import API_KEYS_SUBJECT, WALLET_STREAM
 from contracts.versions import Version
 from infra.backup.archive import PART_BYTES, in_archive_thread
 from infra.backup.cut_counter import CutCount
-from infra.backup.locations import Location, address_of
-from infra.backup.timeline import cut_name, cut_numbers
+from infra.backup.locations import Bucket, Location, address_of
+from infra.backup.timeline import cut_name, cut_numbers, recent
 from infra.broker.authentication import has_authentication
 from infra.broker.port import Broker, BrokerError
 from infra.broker.restore_record import RestoreRecord, read_restore_record
@@ -129,6 +129,10 @@ class AwaitedCutWriter(CutWriter):
         known = self.cut
         if known is None:
             return False
+        if isinstance(self._location, Bucket):
+            # Without a sentinel, any process's listing goes on for as long as it finds new cuts.
+            folder = f"{recent(known.timeline)}/cuts"
+            await in_archive_thread(self._location.provide_sentinel, folder)
         listed = await in_archive_thread(
             cut_numbers, self._location, known.timeline, known.full_number - 1
         )
