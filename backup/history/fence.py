@@ -91,7 +91,7 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
     Once that `is_final`, no other restore can start from them, and they no longer count as
     complete. Raise FatalError if one has run since the claim, or has another successor.
     """
-    lengths = superseded_by(location, timeline, secret)
+    lengths = superseded_by(location, timeline, None)  # the secret may have been replaced since
     for old in sorted(lengths, key=int):
         while head := read_head(location, old, secret):
             cut = head.cut
@@ -100,7 +100,8 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
                 raise FatalError(overtaken_message(location, closer))
             if final_closer(location, cut) or (closer == timeline and not is_final):
                 break
-            has_grown = bool(head.secret) and cut.length > lengths[old]
+            is_comparable = bool(head.secret or lengths[old])  # another secret's length counts as 0
+            has_grown = is_comparable and cut.length > lengths[old]
             if has_grown and closer != timeline:
                 raise FatalError(outrun_message(location, old))
             promise = "" if is_final else cut.complete_in

@@ -27,7 +27,7 @@ class Circumstances(NamedTuple):
     """Whether the cut's timeline is the only one in the location that no other has succeeded."""
     has_secret: bool
     is_split: bool = False
-    """Whether `ewallet split` has stopped the wallet at this cut."""
+    """Whether `ewallet split` has stopped the wallet at this cut, and no successor has run."""
     until_ms: int | None = None
     is_declared_incomplete: bool = False
 
@@ -45,7 +45,7 @@ def of_takeover(location: Location, cut: Cut, secret: str | None) -> Circumstanc
         target=address,
         is_current=current == [cut.timeline],
         has_secret=secret is not None,
-        is_split=cut.split is not None,
+        is_split=cut.split is not None and not (cut.closure and cut.closure.is_final),
     )
 
 
@@ -55,10 +55,10 @@ def why_incomplete(known: Circumstances) -> str:
         (known.is_declared_incomplete, "you have added --incomplete"),
         (known.until_ms is not None, "--until discards the later events"),
         (not known.has_secret, "nothing authenticates the backup"),
+        (not known.is_current, "another timeline may have later payments"),
     ]
     if not known.is_split:
         doubts += [
-            (not known.is_current, "another timeline may have later payments"),
             (not known.promised_in, "the wallet was not waiting for its backup at the last cut"),
             (
                 known.promised_in != known.source,
@@ -94,7 +94,7 @@ def classified(origin: Origin, cut: Cut, known: Circumstances) -> Restored:
         record = begin_restore(cut.restore, cut.certain_ms, known.until_ms)
         if not known.has_secret:  # anyone may have planted predecessors
             record = replace(record, predecessors=())
-        return Restored(replace(origin, restore=record), record.certain_ms, doubt)
+        return Restored(replace(origin, api_keys="", restore=record), record.certain_ms, doubt)
     if known.is_split:  # its origin has the keys and the record already
         return Restored(origin, None)
     origin = replace(origin, api_keys=cut.api_keys or "", restore=cut.restore)

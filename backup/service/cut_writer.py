@@ -581,8 +581,8 @@ class CutWriter:
     def _take_effect(self) -> None:
         """Replace the timelines that this one has claimed, now that it can be restored. Blocks."""
         location = self._location
-        has_claim = bool(superseded_by(location, self._timeline, self._secret))
-        if has_claim and not is_confirmed(location, self._timeline, self._secret):
+        has_claim = bool(superseded_by(location, self._timeline, None))
+        if has_claim and not is_confirmed(location, self._timeline, None):
             self._close_predecessors(is_final=True)
             confirm(location, self._timeline, self._secret)
 

@@ -9,7 +9,6 @@ the right to write a location, so it asks the backup service.
 """
 
 from collections.abc import Callable, Iterable
-from pathlib import Path
 
 import msgspec
 
@@ -25,7 +24,7 @@ from backup.history.fence import (
 from backup.history.stored_cuts import Cut
 from contracts.subjects import FINISH_RESTORE_SUBJECT
 from infra.backup.archive import in_archive_thread
-from infra.backup.locations import Folder, Location, location_at
+from infra.backup.locations import Folder, Location, location_in
 from infra.backup.succession import (
     claim,
     confirm,
@@ -48,18 +47,30 @@ from infra.recovery.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.paths import is_folder
-from infra.storage.s3 import S3Path
 
 
 class _NotRetiredError(Exception):
     """An old wallet can still pay. The message says why, and what the operator must do."""
 
 
-def predecessor_at(location: Location, cut: Cut, *, is_local: bool) -> Predecessor:
-    """Describe the wallet whose cut is restored, for a later command in any working directory."""
-    if isinstance(location, Folder):
-        return Predecessor(str(location.path.resolve()), cut.timeline, cut.length, is_local)
-    return Predecessor(f"{location}/", cut.timeline, cut.length, is_local=False)
+def predecessor_of(cut: Cut, source: Location, *, is_embedded: bool) -> Predecessor:
+    """Describe the wallet whose cut is restored, for a later command in any working directory.
+
+    A waiting wallet names its own location, of which the `source` may be a copy.
+    """
+    location = location_in(cut.complete_in) if cut.complete_in else source
+    # A named folder may be missing only because its disk is absent.
+    is_local = is_embedded and isinstance(location, Folder) and not cut.has_waited
+    return Predecessor(_name_of(location), cut.timeline, cut.length, is_local)
+
+
+def is_in(old: Predecessor, location: Location) -> bool:
+    """Return whether retiring a predecessor would use this location."""
+    return old.location == _name_of(location)
+
+
+def _name_of(location: Location) -> str:
+    return str(location.path.resolve()) if isinstance(location, Folder) else f"{location}/"
 
 
 async def keep_restore(broker: Broker, secret: str, *, is_forced: bool = False) -> str:
@@ -138,8 +149,7 @@ async def _retire_all(
 
 async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bool) -> str:
     """Make a timeline the old wallet's successor. Raise OSError if its location can't be used."""
-    is_bucket = "://" in old.location
-    location = location_at(S3Path.parse(old.location) if is_bucket else Path(old.location))
+    location = location_in(old.location)
     if not await in_archive_thread(_has_backup, location, old.timeline):
         if old.is_local:
             return f"There is no old wallet to retire, because its backup in {location} is gone."

@@ -8,14 +8,13 @@ has withdrawn it.
 
 import asyncio
 import logging
-from pathlib import Path
 from typing import Final
 
 from backup.history.fence import withdraw_promise
 from contracts.subjects import SLOT_MAP_SUBJECT
 from ewallet.host.data_folder import DataFolder
 from infra.backup.archive import in_archive_thread
-from infra.backup.locations import Folder, Location, address_of, location_at
+from infra.backup.locations import Folder, Location, address_of, location_in
 from infra.backup.timeline import timelines
 from infra.broker.port import Broker
 from infra.recovery.backup_check import wallet_timeline
@@ -23,8 +22,7 @@ from infra.recovery.divergence import FIRST_ATTEMPT_S_MAX, why_left_behind
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_folder
 from infra.storage.folders import write_private
-from infra.storage.paths import exists, is_mount_point
-from infra.storage.s3 import SCHEME, S3Path
+from infra.storage.paths import exists
 
 _LOG = logging.getLogger("ewallet")
 
@@ -34,6 +32,15 @@ _FIRST_WAIT: Final = (
     " a second: on Amazon S3, about $13 a month at one payment a second, and at most about $530 by"
     " default. EWALLET_BACKUP_WAIT=0 turns waiting off."
 )
+_NOT_WITHDRAWN: Final = (
+    "A restore from %s may claim to have every payment, and that can't be withdrawn: %s. %s"
+)
+_REMEDY: Final = (
+    "Make that location available, or start once with its settings and EWALLET_BACKUP_WAIT=0. If"
+    " you have moved all its files, or it is gone for good, start once with `ewallet up"
+    " --skip-backup-check`."
+)
+_IF_WAIVED: Final = "Until this wallet has stored a cut there, restore it only with --incomplete."
 
 
 class Promise:
@@ -42,7 +49,7 @@ class Promise:
     def __init__(
         self, folder: DataFolder, location: Location, secret: str, *, waits: bool, is_waived: bool
     ) -> None:
-        """`location` is this start's. An earlier promise that `is_waived` is only forgotten."""
+        """`location` is this start's. If the withdrawal `is_waived`, it is tried only once."""
         self._folder = folder
         self._location = location
         self._secret = secret
@@ -61,13 +68,21 @@ class Promise:
         wanted = address_of(self._location) if self._waits else ""
         if recorded == wanted:
             return True
-        if recorded and not self._is_waived and await broker.value(SLOT_MAP_SUBJECT):
+        if recorded and await broker.value(SLOT_MAP_SUBJECT):
             try:
                 async with asyncio.timeout(FIRST_ATTEMPT_S_MAX):
                     await self._withdraw(broker, recorded)
-            except OSError as error:
-                self._report(recorded, str(error) or "it doesn't respond in time")
-                return False
+            except (OSError, FatalError) as error:
+                cause = str(error).removesuffix(".") or "it doesn't respond in time"
+                if self._is_waived:
+                    _LOG.warning(_NOT_WITHDRAWN, recorded, cause, _IF_WAIVED)
+                elif isinstance(error, FatalError):
+                    raise
+                else:
+                    if cause != self._logged:
+                        self._logged = cause
+                        _LOG.warning(_NOT_WITHDRAWN, recorded, cause, _REMEDY)
+                    return False
         if wanted:
             write_private(path, wanted)
             _LOG.warning(_FIRST_WAIT, self._location)
@@ -81,10 +96,9 @@ class Promise:
         old = self._location_at(address)
         timeline = await wallet_timeline(broker)
         if timeline not in await in_archive_thread(timelines, old):
-            # A disk that isn't mounted is empty too, so the files must have turned up elsewhere.
-            if timeline in await in_archive_thread(timelines, self._location):
-                return
-            if address == address_of(self._location):  # the check of the location has allowed that
+            # An empty or missing folder proves nothing, because its disk may only be absent.
+            is_moved = timeline in await in_archive_thread(timelines, self._location)
+            if is_moved and not isinstance(old, Folder):
                 return
             raise OSError("the wallet's backup is not there")
         if reason := await why_left_behind(broker, old, self._secret, self._folder.root):
@@ -95,25 +109,7 @@ class Promise:
         """Raise OSError if this process can't reach the location at an address."""
         if address == address_of(self._location):
             return self._location
-        if not address.startswith(SCHEME):
-            record = self._folder.backup_mount_point
-            was_mounted = exists(record) and record.read_text() == address
-            if was_mounted and not is_mount_point(Path(address)):
-                raise OSError("no disk is mounted there")
-            return Folder(Path(address))
-        bucket = location_at(S3Path.parse(address.partition(" ")[0]))
-        if address_of(bucket) != address:
+        location = location_in(address)
+        if not isinstance(location, Folder) and address_of(location) != address:
             raise OSError("the endpoint has changed")
-        return bucket
-
-    def _report(self, address: str, cause: str) -> None:
-        if cause != self._logged:
-            self._logged = cause
-            _LOG.warning(
-                "A restore from %s would claim to have every payment, and that can't be withdrawn:"
-                " %s. Make that location available, or start once with its settings and"
-                " EWALLET_BACKUP_WAIT=0. If it is gone for good, start once with `ewallet up"
-                " --skip-backup-check`.",
-                address,
-                cause.removesuffix("."),
-            )
+        return location

@@ -84,10 +84,7 @@ class StartCheck:
         if not self.may_pay.is_set():
             _LOG.warning("%s", _WAITING)
         elif self._result is Result.UNCHECKED:
-            _LOG.warning(
-                "The wallet pays unchecked, as --skip-backup-check allows. A restore can't detect"
-                " that, so add --incomplete to one until the backup works again."
-            )
+            _LOG.warning("The wallet pays unchecked, as --skip-backup-check allows.")
         while not (self.may_pay.is_set() or self._can_run_unfinalized):
             await self._advance_later()
         self._has_begun.set()

@@ -41,9 +41,9 @@ def test_each_doubt_makes_a_restore_incomplete_and_is_named(case):
 
 
 @pytest.mark.parametrize("case", DOUBTS)
-def test_a_split_loses_writes_only_through_an_option(case):
+def test_a_split_loses_writes_only_through_an_option_or_a_successor(case):
     changes, _ = DOUBTS[case]
-    is_incomplete = case in {"point in time", "declared", "no secret"}
+    is_incomplete = case in {"point in time", "declared", "no secret", "replaced timeline"}
     assert bool(why_incomplete(LOSSLESS._replace(is_split=True, **changes))) == is_incomplete
 
 

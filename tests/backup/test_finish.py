@@ -13,7 +13,7 @@ from backup.restore.journals import claim_location
 from backup.restore.origin import Origin
 from backup.restore.point import origin_at
 from backup.restore.split import Split
-from backup.service.finish import finish_restore, keep_restore, predecessor_at
+from backup.service.finish import finish_restore, keep_restore, predecessor_of
 from contracts.slot_map import SlotMap
 from infra.backup.timeline import timelines
 from infra.broker.restore_record import (
@@ -62,7 +62,7 @@ class Copy:
 
 async def copy_of(wallet: ArchivedWallet, name: str = "copy", *, is_local: bool = True) -> Copy:
     cut = await wallet.back_up()
-    old = predecessor_at(wallet.location, cut, is_local=is_local)
+    old = predecessor_of(cut, wallet.location, is_embedded=is_local)
     record = RestoreRecord(predecessors=(old,), is_rehearsal=True)
     origin = replace(await origin_at(wallet.location, cut, None), restore=record)
     return Copy(wallet, await wallet.continued(origin, archive_in(wallet.root / name)))

@@ -251,6 +251,8 @@ def test_a_second_service_and_a_split_stop_no_wallet_and_the_split_can_be_rolled
     production: Stack, copy: Stack, location: Path, settings: dict[str, str]
 ) -> None:
     command = [sys.executable, "-m", "ewallet", "backup", "run", f"--data-dir={production.data}"]
+    production.stop()
+    production.start("--no-backup-wait")  # a waiting wallet admits no second service
     await_another_cut(location)
     production.kill("backup", signal.SIGSTOP)
     with subprocess.Popen(command, env=environment(**settings)) as second:

@@ -180,16 +180,29 @@ def test_a_restored_wallet_that_does_not_wait_ends_its_predecessors_promise(
     assert NOT_WAITING in check(location)
 
 
-@pytest.mark.parametrize("move", [shutil.copytree, shutil.move])
-def test_only_the_new_location_of_a_moved_backup_is_complete(
-    wallet, location, check, tmp_path, move
+def test_a_moved_backup_pays_only_once_the_old_one_is_marked_as_outdated(
+    wallet, location, check, tmp_path
 ):
     wallet.stop()
-    moved = move(location, tmp_path / "moved")
-    spend(wallet.configure(EWALLET_BACKUP=str(moved)).start())
+    moved = shutil.copytree(location, tmp_path / "moved")
+    away = location.rename(location.with_name("away"))
+    start_waiting(wallet.configure(EWALLET_BACKUP=str(moved)))
+    assert "can't be withdrawn" in wallet.errors()
+    away.rename(location)
+    wallet.await_ready()
+    spend(wallet)
     wallet.kill_everything()
     assert LOSSLESS in check(moved)
-    assert not location.exists() or NOT_WAITING in check(location)
+    assert NOT_WAITING in check(location)
+
+
+def test_skipping_the_check_still_withdraws_a_promise_that_can_be_reached(
+    wallet, location, check, tmp_path
+):
+    wallet.stop()
+    (tmp_path / "empty").mkdir()
+    spend(wallet.configure(EWALLET_BACKUP=str(tmp_path / "empty")).start(SKIP))
+    assert NOT_WAITING in check(location)
 
 
 def test_a_replaced_wallet_cannot_go_on_in_another_location(wallet, location, restore, tmp_path):
@@ -238,6 +251,10 @@ def test_a_split_fences_its_parent_and_waits_too(wallet, location, settings, sta
     wallet.kill_everything()
     assert LOSSLESS in check(location)
     assert "has been replaced" in stacks("wallet/before-split-1").refuses_to_start()
+    parent, _ = timelines_with_cuts(Folder(location))
+    assert "another timeline" in ewallet(
+        "restore", location, "--check", "--timeline", parent, **settings
+    )
 
 
 def test_a_second_service_for_the_same_location_is_refused(wallet, settings):
@@ -257,3 +274,28 @@ def test_keeping_a_rehearsal_fences_the_old_wallet(wallet, location, settings, s
     assert NOT_WAITING in check(location)
     (timeline,) = timelines_with_cuts(Folder(location))
     assert read_cut(Folder(location), timeline, None).closure.is_final
+
+
+def test_a_split_fences_its_parent_although_the_secret_was_replaced(wallet, location, settings):
+    wallet.stop()
+    ewallet("split", "--partitions", 2, "--data-dir", wallet.data, **settings)
+    Path(settings["EWALLET_BACKUP_SECRET_FILE"]).write_text("new" * 11)
+    spend(wallet.start())
+    parent, _ = timelines_with_cuts(Folder(location))
+    assert read_cut(Folder(location), parent, None).closure.is_final
+
+
+def test_taking_over_a_copy_is_a_rehearsal_until_the_original_is_retired(
+    wallet, location, settings, tmp_path
+):
+    wallet.stop()
+    in_copy = settings | {"EWALLET_BACKUP": str(shutil.copytree(location, tmp_path / "copy"))}
+    new = "--data-dir", tmp_path / "new"
+    output = ewallet("restore", tmp_path / "copy", "--supersede", *new, **in_copy)
+    assert "This copy is a rehearsal" in output
+
+    away = location.rename(location.with_name("away"))
+    assert "add --force" in run("keep-restore", *new, **in_copy).stderr
+    away.rename(location)
+    assert f"{location}, is retired" in ewallet("keep-restore", *new, **in_copy)
+    assert "has been replaced" in wallet.refuses_to_start()

@@ -15,7 +15,14 @@ from backup.base_retirement import needed_base
 from backup.history.source import proven_ms
 from backup.history.stored import StoredHistory
 from backup.history.stored_cuts import Cut, choose_timeline, read_cut
-from backup.restore.completeness import Restored, as_rehearsal, classified, of_takeover, outlook
+from backup.restore.completeness import (
+    Restored,
+    as_rehearsal,
+    classified,
+    of_takeover,
+    outlook,
+    why_incomplete,
+)
 from backup.restore.file_import import check_restorable, extract_base, import_base, import_file
 from backup.restore.journals import (
     continuing,
@@ -24,7 +31,7 @@ from backup.restore.journals import (
 from backup.restore.origin import Origin
 from backup.restore.point import draft_base, hand_over_snapshots, origin_at
 from backup.restore.takeover import supersedes_paying_wallet
-from backup.service.finish import predecessor_at
+from backup.service.finish import is_in, predecessor_of
 from contracts.chain import UnsupportedFormatError
 from contracts.timestamps import format_timestamp
 from ewallet.cli.operator.connection import NatsOptions, nats_options, run_command
@@ -219,14 +226,13 @@ async def _from_location(
     origin = await origin_at(location, cut, snapshots, request.until_ms, base)
     if origin.split_frames:
         click.echo(f"split into {counted(origin.slots.partition_count, 'partition')}")
-    if request.secret is None:  # anyone may have planted keys
-        origin = replace(origin, api_keys="")
-    warn_of_keys(origin.api_keys)
     warn_of_discarded_events(request.until_ms)
     warn_of_upgrade(cut.cluster_version)
     known = of_takeover(location, cut, request.secret)._replace(
         until_ms=request.until_ms, is_declared_incomplete=request.is_declared_incomplete
     )
+    if not why_incomplete(known):  # otherwise the new wallet gets no keys
+        warn_of_keys(origin.api_keys)
     if request.only_check:
         click.echo(f"A restore that takes this location over {outlook(known)}.")
         return None
@@ -253,14 +259,16 @@ async def _continue(source: _Source, restored: Restored, request: Request) -> Re
     superseded = takeover.superseded
     # Compose's default backup is a volume of the project, so there a split changes the location.
     moves_split = is_split and not request.is_embedded and request.settings.has_default_backup
-    replaces_wallet = cut.timeline in superseded or moves_split
+    is_copy = cut.complete_in not in {"", address_of(source.archive.location)}
+    replaces_wallet = (cut.timeline in superseded and not is_copy) or moves_split
     if restored.origin.is_rehearsal or not replaces_wallet:
         restored = as_rehearsal(restored, cut)
     origin = restored.origin
     if origin.restore and restored.certain_ms is not None and request.secret:
-        old = predecessor_at(source.archive.location, cut, is_local=request.is_embedded)
-        predecessors = (*origin.restore.predecessors, old)
-        unclaimed = tuple(each for each in predecessors if each.timeline not in superseded)
+        earlier = [each for each in origin.restore.predecessors if each.timeline not in superseded]
+        old = predecessor_of(cut, source.archive.location, is_embedded=request.is_embedded)
+        is_retired = cut.timeline in superseded and is_in(old, source.archive.location)
+        unclaimed = (*earlier,) if is_retired else (*earlier, old)
         origin = replace(origin, restore=replace(origin.restore, predecessors=unclaimed))
     async with AsyncExitStack() as stack:
         draft = None

@@ -40,8 +40,8 @@ To keep it as your wallet, stop the old one, run `{keep}`, and take the steps be
 _LOSSLESS: Final = """\
 Nothing was lost: the wallet has every write that the old one confirmed, and its API keys.
 That is untrue only if the location was rolled back, as to an earlier copy or version, or if the old
-wallet paid under --skip-backup-check while it could store no cut. In those cases, don't start this
-wallet. Restore again, into an empty place, with --incomplete."""
+wallet paid under --skip-backup-check and has stored no cut there since. In those cases, don't start
+this wallet. Restore again, into an empty place, with --incomplete."""
 
 _START: Final = "  1. Start the wallet."
 
