@@ -169,9 +169,8 @@ def _bill(per_second: int, subject: Subject, _seconds: int) -> tuple[float, int]
     began_s = time.monotonic()
     _pay_steadily(subject, per_second, _BILL_S)
     time.sleep(max(began_s + _BILL_S - time.monotonic(), 0))
-    elapsed_s = time.monotonic() - began_s
     requests = subject.bucket.counts() - before
-    rates = {kind: count / elapsed_s for kind, count in requests.items()}
+    rates = {kind: count / _BILL_S for kind, count in requests.items()}
     return monthly_dollars(rates), per_second * _BILL_S
 
 
