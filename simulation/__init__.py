@@ -29,6 +29,8 @@ Runs meet these faults:
 - In some runs, a hostile caller then tries to keep transactions unfinished. Each of them must still
   end within its time limit.
 - Nearly half of the runs end in a disaster, and restore the backup as it was at a random moment.
+- In one run in eight, the wallet waits for its backup. The setting is switched off and on, and in
+  the end one or two restores replace the wallet while it is lost, paused or cut off.
 
 Start with these modules:
 
@@ -50,6 +52,7 @@ These inject the faults:
     queue_outage    the one fault that outlasts a request's last deadline, `final_at`
     splits          the operator who splits the wallet, and the partitions that result
     backup/         the backup's processes and location, their checks, and the disaster
+    waiting/        a wallet that waits for its backup: its promise, its setting, and takeovers
 
 These report on runs:
 

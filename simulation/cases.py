@@ -116,6 +116,22 @@ RESTORED: Final = "restored after a disaster"
 RESTORED_IN_FLIGHT: Final = "restored with payments in flight"
 RESTORED_TO_TIME: Final = "restored to a point in time"
 
+SHOWN_AFTER_CUT: Final = "event shown only after its cut"
+UPLOAD_HEDGED: Final = "cut uploaded twice by a hedged request"
+CUT_MADE_FULL: Final = "incremental cut replaced with its full form"
+FENCE_SHRUNK: Final = "superseded fence replaced with a text"
+WAITING_SPLIT: Final = "waiting wallet split"
+SWITCHED_ON: Final = "waiting switched on"
+SWITCHED_OFF: Final = "waiting switched off"
+RESTORE_REHEARSED: Final = "location of a waiting wallet read as by a restore"
+RESTORED_LOSSLESS: Final = "restored without loss from the location's past"
+MACHINE_LOST: Final = "restored after a waiting wallet's machine was lost"
+PAUSED_RETURNED: Final = "service paused before an upload returns to a closed timeline"
+OVERTAKEN_RETURNED: Final = "service paused while its cut was pruned returns to a closed timeline"
+CUT_OFF_RETURNED: Final = "wallet cut off from its location returns to a closed timeline"
+RESTORE_REJECTED: Final = "restore rejected because the location has gone on"
+RESTORED_TWICE: Final = "two wallets restored from one timeline"
+
 ERROR_CONTAINED: Final = "injected exception failed only a request, a query or a builder"
 _INJECTED_INTO: Final = ("writer", "reader", "proxy", "backup service", "copier", "shutdown")
 
@@ -274,6 +290,15 @@ REQUIRED: Final = (
     RESTORED,
     RESTORED_IN_FLIGHT,
     RESTORED_TO_TIME,
+    SHOWN_AFTER_CUT,
+    UPLOAD_HEDGED,
+    CUT_MADE_FULL,
+    FENCE_SHRUNK,
+    WAITING_SPLIT,
+    SWITCHED_ON,
+    SWITCHED_OFF,
+    RESTORE_REHEARSED,
+    RESTORE_REJECTED,
     ERROR_CONTAINED,
     *(injected("exception", where) for where in _INJECTED_INTO),
     *(injected("file error", where) for where in _INJECTED_INTO if where != "proxy"),

@@ -8,7 +8,7 @@ hash by creation number to make that order reproducible.
 import asyncio
 import concurrent.futures
 from collections.abc import Callable, Coroutine, Generator
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
 _RESOLUTION_S: Final = 1e-6
@@ -24,6 +24,10 @@ class DeadlockError(Exception):
 
 class Killed(BaseException):
     """A process crashed in the middle of a background job."""
+
+
+class Paused(BaseException):
+    """A process was paused before a background job had any effect. The job begins again later."""
 
 
 class TimeLimitError(Exception):
@@ -99,6 +103,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Runs an executor job, given its function and arguments."""
         self.delay_s: Callable[[], float] = lambda: 0.0
         """Returns how much longer the next executor job takes, because of a fault."""
+        self.outlives_caller: Callable[[Callable[..., Any]], bool] = lambda _job: False
+        """Returns whether an executor job still runs although its caller no longer waits."""
         self.set_task_factory(_make_task)
 
     def time(self) -> float:
@@ -138,10 +144,16 @@ class VirtualLoop(asyncio.BaseEventLoop):
     ) -> None:
         """Run the job, unless it was cancelled because its process died."""
         if future.done():
-            return
+            if not self.outlives_caller(func):
+                return
+            future = self.create_future()
+            future.add_done_callback(asyncio.Future.exception)  # nobody else retrieves it
         try:
             result = self.do(func, *args)
         except Killed:
+            return
+        except Paused:
+            self.call_soon(self._work, future, func, *args, context=copy_context())
             return
         except Exception as error:  # noqa: BLE001  # raised where the future is awaited
             future.set_exception(error)

@@ -12,9 +12,10 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
+from backup.service import hedged_upload
 from infra.backup.archive import Archive
 from infra.storage.partition_store import PartitionStore
-from simulation.cases import ARCHIVED, COMPACTED, FLUSHED, killed
+from simulation.cases import ARCHIVED, COMPACTED, FLUSHED, UPLOAD_HEDGED, killed
 from simulation.loop import Killed
 from simulation.processes import Process, current_life
 
@@ -43,9 +44,7 @@ class Threads:
 
     def do[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Run a job. Raise Killed if its process crashes partway through."""
-        method = work.args[0] if isinstance(work, partial) else work  # to_thread has wrapped it
-        method = method.func if isinstance(method, partial) else method
-        self._case = _CASES.get(getattr(method, "__func__", None), "")
+        self._case = _CASES.get(getattr(_unwrapped(work), "__func__", None), "")
         life = current_life()
         if not self._case or life is None or life.gone.is_set():  # a split is no process
             return work(*arguments)
@@ -62,6 +61,15 @@ class Threads:
         self._cases[self._case] += self._has_changed
         return result
 
+    def outlives_caller(self, work: Callable[..., Any]) -> bool:
+        """Return whether an abandoned job still runs. The slower of two hedged uploads does."""
+        life = current_life()
+        is_upload = getattr(_unwrapped(work), "__module__", "") == hedged_upload.__name__
+        if not is_upload or life is None or life.gone.is_set():
+            return False
+        self._cases[UPLOAD_HEDGED] += 1
+        return True
+
     def before_change(self) -> None:
         """Count a file operation. Raise Killed if the process has crashed."""
         self._has_changed = True
@@ -69,6 +77,11 @@ class Threads:
         self._is_dead |= self._left[self._case] == 0
         if self._is_dead:
             raise Killed
+
+
+def _unwrapped(work: Callable[..., Any]) -> object:
+    method = work.args[0] if isinstance(work, partial) else work  # to_thread has wrapped it
+    return method.func if isinstance(method, partial) else method
 
 
 def _note(event: str, arguments: tuple[Any, ...]) -> None:

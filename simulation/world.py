@@ -5,17 +5,19 @@ elect their leaders themselves.
 """
 
 import asyncio
+import itertools
 import traceback
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextvars import Context
+from copy import copy
 from enum import Enum
 from functools import partial
-from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Final
 
+from backup.history.stored_cuts import Cut
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.partitions import COORDINATOR, all_partitions, with_coordinator
 from contracts.slot_map import SlotMap
@@ -34,7 +36,13 @@ from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import EXPECTED_ERRORS, FATAL_ERRORS
 from simulation.audit.books import InvariantError
 from simulation.backup.location import SimulatedFolder, StorageFaults
-from simulation.backup.services import BackupProcess, CopierProcess, ServiceProcess, choose_plan
+from simulation.backup.services import (
+    BackupProcess,
+    CopierProcess,
+    ServiceProcess,
+    choose_awaited_limits,
+    choose_plan,
+)
 from simulation.broker.jetstream import Stream
 from simulation.broker.watched import WatchedServer
 from simulation.cases import (
@@ -52,6 +60,7 @@ from simulation.checks.history import damage
 from simulation.loop import PausingLoop
 from simulation.network_model import SeededNetworkModel
 from simulation.processes import (
+    Delivery,
     Process,
     ProxyProcess,
     ReaderProcess,
@@ -82,6 +91,11 @@ _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
 _CLOCK_RATES: Final = (0.98, 1.0, 1.0, 1.02)
 _REPLICATED_SHARE: Final = 0.8
+_NEVER_WAITING_SHARE: Final = 0.4
+"""The share of embedded wallets that never wait for their backup."""
+_WAITING_AT_FIRST_SHARE: Final = 0.8
+_REPLACED: Final = "a restore or a split"
+"""A phrase in the errors with which a wallet stops because another has its location."""
 _TWO_BACKUPS_SHARE: Final = 0.2
 _STALL_SHARE: Final = 0.25
 _STALLS_S: Final = (0.02, 0.1, 0.3, 2.0)
@@ -128,7 +142,11 @@ class World:
         self.cases = Counter[str]()
         """Hard cases that were reached."""
         self.trace = Trace(loop.time)
-        loop.do = Threads(self.crash, self.cases, Random(f"{seed} deaths")).do
+        self.machines = [self]
+        """This world, and those that `other_machine` has added."""
+        threads = Threads(self._crash_anywhere, self.cases, Random(f"{seed} deaths"))
+        loop.do = threads.do
+        loop.outlives_caller = threads.outlives_caller
         calendar = Random(f"{seed} calendar")
         self.crosses_midnight = calendar.random() < _MIDNIGHTS_SHARE
         """Whether the run starts a few seconds before the end of a UTC day."""
@@ -143,6 +161,8 @@ class World:
         self.is_server_down = False
         self.listeners: list[Callable[[Appended], None]] = [self._stall_only_reader]
         """Callbacks that receive every stored message."""
+        self.observers: list[Callable[[Delivery], None]] = []
+        """Callbacks that receive everything that reaches a client."""
         self._rng = Random(f"{seed} world")
         sizes = Random(f"{seed} snapshots")
         self._snapshot_events = sizes.choice(_WRITERS_EVENTS)
@@ -151,10 +171,18 @@ class World:
         self.outbox_capacity = Random(f"{seed} outboxes").choice(_OUTBOX_CAPACITIES)
         self._skews = Random(f"{seed} skews")
         self._is_replicated = Random(f"{seed} replicas").random() < _REPLICATED_SHARE
+        waiting = Random(f"{seed} waiting")
+        self.may_wait = not self._is_replicated and waiting.random() >= _NEVER_WAITING_SHARE
+        """Whether the wallet waits for its backup during some of the run."""
+        self.waits = self.may_wait and waiting.random() < _WAITING_AT_FIRST_SHARE
+        self.may_be_replaced = False
+        """Whether a process may stop for good because a restore has taken the location over."""
+        self.restored_from: Cut | None = None
+        """The cut at which a restore or a split has begun the deployed wallet."""
         self.cluster_version = ClusterVersion()
         """The view of all processes."""
         upgrade = Random(f"{seed} upgrade")
-        if upgrade.random() < _UNFINALIZED_SHARE:
+        if upgrade.random() < _UNFINALIZED_SHARE and not self.may_wait:  # `up` would finalize
             self.cluster_version.active = OLDEST_COMPATIBLE
             loop.call_later(upgrade.choice(_FINALIZED_AFTER_S), self._finalize)
         self._loop = loop
@@ -167,9 +195,11 @@ class World:
         self._part_bytes = Random(f"{seed} archive").choice(_PART_BYTES)
         self.has_damaged_files = False
         self._damaged_parts: set[Path] = set()
-        self.storage_faults = StorageFaults(Random(f"{seed} storage"), self.faults, self.crash)
+        self.storage_faults = StorageFaults(
+            Random(f"{seed} storage"), self.faults, self._crash_anywhere
+        )
         loop.delay_s = self.storage_faults.delay_s
-        self._server_count = 0
+        self._generations = itertools.count(1)
         self.use_location(folder / "backup")
         self.deploy(self.new_server(), slots)
 
@@ -184,11 +214,28 @@ class World:
             cases=self.cases,
         )
 
+    def other_machine(self) -> World:
+        """Return a world for another wallet, with this one's location, network and statistics.
+
+        It has no processes or listeners. A restore deploys its wallet.
+        """
+        other = copy(self)
+        other.writers = []
+        other.readers = []
+        other.proxies = []
+        other.backup_processes = []
+        other.wanted = []
+        other.listeners = []
+        other.observers = []
+        other.on_truncated = lambda _stream: None
+        other._out = {}  # noqa: SLF001  # of the same class
+        self.machines.append(other)
+        return other
+
     def new_server(self) -> WatchedServer:
         """Return an empty server, which has no delays or faults until it is deployed."""
         server = WatchedServer(self._now_ns, self._violate, is_replicated=self._is_replicated)
-        self._server_count += 1
-        server.generation = self._server_count
+        server.generation = next(self._generations)
         server.on_truncated = self._note_truncated
         return server
 
@@ -226,6 +273,7 @@ class World:
         for process in (*self.readers, *self.proxies):
             process.cluster_version = self.cluster_version
         for proxy in self.proxies:
+            proxy.on_delivery = self.deliver
             proxy.wall_ms = partial(self._skewed_ms, self._skews.choice(_PROXY_SKEWS_MS))
         self.backup_processes = self._backup_pairs(Random(f"{seed} backup"))
         self.wanted: list[Process] = [
@@ -245,6 +293,19 @@ class World:
         for process in self.processes:
             process.on_end = self._note_end
             process.on_abort = self._note_abort
+        self._awaited_limits = choose_awaited_limits(Random(f"{seed} awaited"), self._part_bytes)
+        if self.may_wait:
+            self.set_waiting(waits=self.waits)
+
+    def set_waiting(self, *, waits: bool) -> None:
+        """Change the setting of the stopped wallet. A waiting one has one service and no copiers."""
+        self.waits = waits
+        for reader in self.readers:
+            reader.is_gated = waits
+        service = self.backup_processes[0]
+        service.awaited_limits = self._awaited_limits if waits else None
+        self.wanted = [each for each in self.wanted if not each.writes_backup]
+        self.wanted += [service] if waits else self.backup_processes[::2]
 
     @property
     def has_only_reader(self) -> bool:
@@ -301,6 +362,11 @@ class World:
                 self.on_violation(violation)
 
         return guarded
+
+    def deliver(self, delivery: Delivery) -> None:
+        """Pass something that has reached a client to the observers."""
+        for observer in self.observers:
+            observer(delivery)
 
     # --- lifecycle and faults ---
 
@@ -506,6 +572,9 @@ class World:
             self.faults["only reader's consumer stalled"] += 1
             connection.stall_consumers(self._rng.choice(_STALLS_S))
 
+    def _crash_anywhere(self, process: Process) -> None:
+        next((each for each in self.machines if process in each.processes), self).crash(process)
+
     def _finalize(self) -> None:
         self.trace.record("the upgrade is finalized")
         self.cluster_version.active = RELEASE
@@ -540,7 +609,7 @@ class World:
             return process
 
         processes: list[BackupProcess] = [create(ServiceProcess, f"b{letter}") for letter in "ab"]
-        for number, letter in product(range(min(plan.copier_count, count)), "ab"):
+        for number, letter in itertools.product(range(min(plan.copier_count, count)), "ab"):
             copier = create(CopierProcess, f"c{number}{letter}")
             copier.number = number
             processes.append(copier)
@@ -586,7 +655,9 @@ class World:
         """Restart a process that has exited by itself, and check why it did."""
         self.trace.record(f"end of {process.name}: {error!r}")
         for cause in causes(error) if error else ():
-            if isinstance(cause, FATAL_ERRORS):
+            if isinstance(cause, FATAL_ERRORS) and self.may_be_replaced and _REPLACED in str(cause):
+                self._stopped = [*self._stopped, process]
+            elif isinstance(cause, FATAL_ERRORS):
                 self._violate(f"{process.name} hit a fatal error: {cause}")
             elif not isinstance(cause, EXPECTED_ERRORS):
                 self._check_injected(process, cause)

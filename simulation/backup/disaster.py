@@ -5,12 +5,14 @@ of a restored payment must be deduplicated, and a retry of a lost one must be de
 """
 
 import asyncio
+import shutil
 from collections import Counter
 from collections.abc import Sequence
 from random import Random
 from typing import Final
 
 from backup.history.stored_cuts import Cut, choose_timeline, read_cut
+from backup.restore.origin import Origin
 from backup.restore.point import origin_at
 from contracts.chain import tip_after
 from contracts.limits import PARTITION_COUNT_MAX
@@ -24,14 +26,15 @@ from simulation.audit.books import Books, check
 from simulation.audit.refunds import refundable
 from simulation.backup.lost_attempts import check_paid_once
 from simulation.backup.promises import Promises
-from simulation.backup.restore import restore
-from simulation.cases import RESTORED, RESTORED_IN_FLIGHT, RESTORED_TO_TIME
+from simulation.backup.restore import restore, why_lossy
+from simulation.cases import RESTORED, RESTORED_IN_FLIGHT, RESTORED_LOSSLESS, RESTORED_TO_TIME
 from simulation.checks.finish import FinalChecks
 from simulation.checks.queries import Queries
 from simulation.checks.responses import Responses
 from simulation.clients.commands import Clients
 from simulation.clients.workload import Workload
 from simulation.processes import BACKUP_SECRET
+from simulation.waiting.promise_audit import Moment, PromiseAudit, check_has
 from simulation.world import Appended, World
 
 _UNTIL_SHARE: Final = 0.5
@@ -58,9 +61,33 @@ class Disaster:
 
     async def strike(self, backup: Folder, commands: Sequence[Command]) -> None:
         """Restore the stopped wallet from `backup`, and retry some of its clients' commands."""
-        world = self._world
         await self._restore(backup)
+        await self._check_new_wallet(commands)
+
+    async def strike_lossless(self, moment: Moment, commands: Sequence[Command]) -> None:
+        """Like `strike`, for a machine that was lost while its wallet waited for the backup.
+
+        The location returns to that moment under its own address, which a lossless restore needs.
+        """
+        world = self._world
+        lost = world.location
+        shutil.rmtree(lost.path)
+        world.use_location(lost.copy_as_of(moment.change_count, lost.path).path)
+        location = world.location
+        cut = read_cut(location, choose_timeline(location, None, BACKUP_SECRET), BACKUP_SECRET)
+        reason = why_lossy(location, cut)
+        check(not reason, f"the restore of cut {cut.number} is incomplete, because {reason}")
+        check_has(cut, moment.shown)
+        world.cases[RESTORED_LOSSLESS] += 1
+        await restore(world, location, cut, await self._begin_restore(location, cut, None))
+        await self._check_new_wallet(commands)
+
+    async def _check_new_wallet(self, commands: Sequence[Command]) -> None:
+        world = self._world
         promises = Promises(world, self._auditor)
+        if world.waits:
+            audit = PromiseAudit(world, self._auditor.books, self._rng)
+            self._queries.shown_if_waiting = audit.shown_if_waiting
         world.keep_down(world.writers)
         await self._check_balances()
 
@@ -81,7 +108,14 @@ class Disaster:
     async def _restore(self, backup: Folder) -> None:
         world = self._world
         cut = read_cut(backup, choose_timeline(backup, None, BACKUP_SECRET), BACKUP_SECRET)
-        until_ms = self._choose_time(cut)
+        origin = await self._begin_restore(backup, cut, self._choose_time(cut))
+        has_new_location = self._rng.random() < _NEW_LOCATION_SHARE
+        world.use_location(world.folder / "new-backup" if has_new_location else backup.path)
+        await restore(world, backup if has_new_location else world.location, cut, origin)
+
+    async def _begin_restore(self, backup: Folder, cut: Cut, until_ms: int | None) -> Origin:
+        """Return where the new wallet begins, and bring its auditor there."""
+        world = self._world
         world.trace.record(f"restore of cut {cut.number} of {cut.timeline}, until {until_ms}")
         origin = await origin_at(backup, cut, SnapshotStore(backup, BACKUP_SECRET), until_ms)
         self._audit_until(cut, until_ms)
@@ -90,9 +124,8 @@ class Disaster:
         world.cases[RESTORED_IN_FLIGHT] += bool(self._auditor.books.in_flight())
 
         world.listeners = [world.guarded(self._auditor.take)]
-        has_new_location = self._rng.random() < _NEW_LOCATION_SHARE
-        world.use_location(world.folder / "new-backup" if has_new_location else backup.path)
-        await restore(world, backup if has_new_location else world.location, cut, origin)
+        world.observers = []
+        return origin
 
     def _choose_time(self, cut: Cut) -> int | None:
         """Sometimes return the time of a posting, for `--until`."""

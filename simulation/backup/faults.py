@@ -15,7 +15,10 @@ _OUTAGES_S: Final = (0.3, 3.0, 15.0)
 
 
 class BackupFaults:
-    """Crashes, stops, pauses, isolates and doubles the backup service and its copiers."""
+    """Crashes, stops, pauses, isolates and doubles the backup service and its copiers.
+
+    A waiting wallet has only one service, which is cut off from the location instead of doubled.
+    """
 
     def __init__(self, world: World, rng: Random) -> None:
         self._world = world
@@ -26,13 +29,14 @@ class BackupFaults:
         world = self._world
         per_s = self._rng.choice(_FAULTS_PER_S)
         kinds = world.crash, world.stop, self._pause, self._isolate, self._double
+        kinds_if_waiting = world.crash, world.stop, self._pause, self._isolate, self._cut_off
         while True:
             await asyncio.sleep(self._rng.expovariate(per_s))
             if world.storage_faults.is_over:
                 return
             running = [each for each in world.backup_processes if each.is_alive]
             if running:
-                inject = self._rng.choice(kinds)
+                inject = self._rng.choice(kinds_if_waiting if world.waits else kinds)
                 inject(self._rng.choice(running))
 
     def _pause(self, process: BackupProcess) -> None:
@@ -46,6 +50,17 @@ class BackupFaults:
         self._world.faults[f"{process.role} doubled"] += 1
         self._pause(process)
         self._world.start_peer(process)
+
+    def _cut_off(self, process: BackupProcess) -> None:
+        """Make the location unreachable. The longer outages outlast the readers' leases."""
+        world = self._world
+        cut_off = world.storage_faults.cut_off
+        if process not in cut_off:
+            for_s = self._outage_s()
+            world.faults["backup location unreachable"] += 1
+            world.trace.record(f"{process.name} can't reach the location, for {for_s:.3f} s")
+            cut_off.add(process)
+            asyncio.get_running_loop().call_later(for_s, cut_off.discard, process)
 
     def _outage_s(self) -> float:
         return self._rng.choice(_OUTAGES_S) * (0.5 + self._rng.random())

@@ -22,15 +22,17 @@ _PARTS_PER_CUT: Final = 10
 """Parts fail this much less often than other objects, or hardly a cut would succeed."""
 _SLOW_SHARES: Final = (0.02, 0.1)
 _SLOW_S: Final = (0.1, 0.5, 0.5, 3.0)
-_LATE_S_MAX: Final = 8.0
+LATE_S_MAX: Final = 8.0
+"""How long after its error a write may still take effect."""
 
 
 class Change(NamedTuple):
-    """An object that was stored or deleted."""
+    """An object that was stored, replaced or deleted."""
 
     name: str
     content: bytes | None
     """None for a deletion."""
+    is_replacement: bool
 
 
 class _Fault(Enum):
@@ -51,6 +53,10 @@ class StorageFaults:
     ) -> None:
         self._rng = rng
         self.is_over = False
+        self.cut_off: set[Process] = set()
+        """The processes that can neither write to the location nor read its cuts and claims."""
+        self.before_upload: Callable[[str], None] = lambda _name: None
+        """Gets the name of each object that is about to be created. It may raise Paused."""
         self._faults = faults
         self._crash = crash
         self._fault_share = rng.choice(_FAULT_SHARES)
@@ -63,11 +69,18 @@ class StorageFaults:
         self._faults["backup storage slow"] += 1
         return self._rng.choice(_SLOW_S) * self._rng.random()
 
+    def check_reachable(self) -> None:
+        """Raise OSError if the running process is cut off."""
+        life = current_life()
+        if life is not None and life.process in self.cut_off:
+            raise OSError("the location is unreachable")
+
     def attempt(self, write: Callable[[], None], *, is_part: bool = False) -> None:
         """Carry out a write or deletion now, later or never.
 
         If a fault strikes, raise OSError, or Killed if the fault is a crash.
         """
+        self.check_reachable()
         share = self._fault_share / _PARTS_PER_CUT if is_part else self._fault_share
         if not self._strikes(share):
             write()
@@ -80,7 +93,7 @@ class StorageFaults:
             case _Fault.UNACKNOWLEDGED:
                 write()
             case _Fault.LATE:
-                late_s = _LATE_S_MAX * self._rng.random()
+                late_s = LATE_S_MAX * self._rng.random()
                 asyncio.get_running_loop().call_later(late_s, _arrive, write, context=Context())
             case _Fault.CRASH:
                 write()
@@ -120,6 +133,7 @@ class SimulatedFolder(Folder):
 
     def upload(self, name: str, source: BinaryIO) -> None:
         """See Location."""
+        self.faults.before_upload(name)
         upload = partial(super().upload, name, BytesIO(source.read()))
         self.faults.attempt(partial(self._logged, name, upload))
 
@@ -133,13 +147,34 @@ class SimulatedFolder(Folder):
         delete = partial(super().delete, name)
         self.faults.attempt(partial(self._logged, name, delete))
 
+    def get(self, name: str) -> bytes:
+        """See Location."""
+        self.faults.check_reachable()
+        return super().get(name)
+
+    def open(self, name: str) -> BinaryIO:
+        """See Location."""
+        self.faults.check_reachable()
+        return super().open(name)
+
+    def names(self, prefix: str, after: str = "") -> list[str]:
+        """See Location."""
+        self.faults.check_reachable()
+        return super().names(prefix, after)
+
+    def folders(self, prefix: str) -> list[str]:
+        """See Location."""
+        self.faults.check_reachable()
+        return super().folders(prefix)
+
     def stats(self, prefix: str) -> dict[str, Stat]:
         """See Location. The times are left out, because they come from the real clock."""
         return {name: Stat(each.size_bytes, 0) for name, each in super().stats(prefix).items()}
 
     def copy_as_of(self, change_count: int, path: Path) -> Folder:
         """Create a folder with the objects that this one had after so many changes."""
-        for name, content in dict(self.changes[:change_count]).items():
+        contents = {each.name: each.content for each in self.changes[:change_count]}
+        for name, content in contents.items():
             (path / name).parent.mkdir(parents=True, exist_ok=True)
             if content is not None:
                 (path / name).write_bytes(content)
@@ -154,8 +189,9 @@ class SimulatedFolder(Folder):
             outside.run(self._log, name, before)
 
     def _log(self, name: str, before: bytes | None) -> None:
-        change = Change(name, self._content(name))
-        if change.content != before:
+        content = self._content(name)
+        if content != before:
+            change = Change(name, content, is_replacement=None not in (before, content))
             self.changes.append(change)
             for listener in self.listeners:
                 listener(change)

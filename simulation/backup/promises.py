@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from random import Random
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from audit.verification.snapshots import SnapshotAudit
 from audit.verification.verifier import verify
 from backup.history.stored import StoredHistory
@@ -21,13 +23,20 @@ from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from infra.backup.timeline import cut_name
+from infra.backup.timeline import BrokenSealError, cut_name
 from infra.broker.port import APPEND_S_MAX
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.backup.location import Change
 from simulation.broker.jetstream import Stream
-from simulation.cases import CUT_PRUNED, CUT_STORED, CUT_VERIFIED, CUT_WITH_TAILS
+from simulation.cases import (
+    CUT_MADE_FULL,
+    CUT_PRUNED,
+    CUT_STORED,
+    CUT_VERIFIED,
+    CUT_WITH_TAILS,
+    FENCE_SHRUNK,
+)
 from simulation.clients.commands import ClientResponse
 from simulation.processes import BACKUP_SECRET
 from simulation.world import Appended, World
@@ -149,19 +158,54 @@ class Promises:
                 )
 
     def _check_change(self, change: Change) -> None:
-        """Check a cut that has been stored, or any deletion."""
+        """Check a cut that has been stored or replaced, or any deletion."""
         if change.content is None:
             self._world.cases[CUT_PRUNED] += change.name in self._cuts
-            for cut in self._retained():
-                needed = cut_name(cut.timeline, cut.number), *cut.tail_names
-                check(change.name not in needed, f"retained cut {cut.number} lost {change.name}")
+            self._check_not_retained(change.name)
+            check(not self._is_fence(change.name), f"the fence {change.name} was deleted")
             return
         match change.name.split("/"):
             case ["recent", timeline, "cuts", number] if timeline == self._world.timeline:
-                cut = load_cut(self._location, timeline, int(number), BACKUP_SECRET)
-                self._check_cut(change.name, cut)
+                try:
+                    cut = load_cut(self._location, timeline, int(number), BACKUP_SECRET)
+                except BrokenSealError:
+                    self._check_shrunk_fence(change)
+                    return
+                if change.is_replacement:
+                    self._check_full_form(change.name, cut)
+                else:
+                    self._check_cut(change.name, cut)
             case _:
                 pass
+
+    def _check_not_retained(self, name: str) -> None:
+        for cut in self._retained():
+            needed = cut_name(cut.timeline, cut.number), *cut.tail_names
+            check(name not in needed, f"retained cut {cut.number} lost {name}")
+
+    def _is_fence(self, name: str) -> bool:
+        cut = self._cuts.get(name)
+        return cut is not None and cut.number in cut.fences
+
+    def _check_shrunk_fence(self, change: Change) -> None:
+        """Check that an object which is no cut has replaced a superseded fence."""
+        is_allowed = change.is_replacement and self._is_fence(change.name)
+        check(is_allowed, f"{change.name} is no cut, and has replaced no fence")
+        self._check_not_retained(change.name)
+        self._world.cases[FENCE_SHRUNK] += 1
+
+    def _check_full_form(self, name: str, cut: Cut) -> None:
+        """Check that a cut has replaced its own incremental form, and nothing else has changed."""
+        self._world.trace.record(f"{name} is replaced with its full form")
+        former = self._cuts[name]
+        check(cut.full_number == cut.number, f"{name} was replaced with an incremental cut")
+        as_before = replace(
+            cut, full_number=former.full_number, journals=former.journals, api_keys=former.api_keys
+        )
+        is_same = as_before == former and cut.tips == former.tips
+        check(is_same, f"{name} was replaced with another cut")
+        self._check_content(cut)
+        self._world.cases[CUT_MADE_FULL] += 1
 
     def _check_truncation(self, stream: Stream) -> None:
         """Check that the location has what NATS has just dropped."""
@@ -247,7 +291,9 @@ class Promises:
         newest = self._newest
         if newest is None:
             return
-        superseded = self._cuts.get(cut_name(newest.timeline, newest.full_number - 1), newest)
+        superseded = newest
+        while superseded.full_number == newest.full_number and superseded.number > 1:
+            superseded = self._cuts[cut_name(newest.timeline, superseded.number - 1)]
         for number in range(superseded.full_number, newest.number + 1):
             yield self._cuts[cut_name(newest.timeline, number)]
 

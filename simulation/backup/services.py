@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from backup.service.awaited_cuts import AWAITED_LIMITS
 from backup.service.bootstrap import serve_backup, serve_copier
 from backup.service.context import BackupContext, BackupSettings
 from backup.service.cut_writer import CutLimits
@@ -23,6 +24,8 @@ _SNAPSHOTS_SHARE: Final = 0.25
 """Few backups have snapshots, because they take most of the backup's CPU time."""
 _SNAPSHOT_EVENTS: Final = 400
 _LATE_S_MAX: Final = 0.5
+_RESENDS_S: Final = (None, 0.006, 0.006, AWAITED_LIMITS.resend_s)
+"""An upload takes up to 10 ms unless it is slow, so the shortest time hedges many of them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,11 +64,24 @@ def choose_plan(
     )
 
 
+def choose_awaited_limits(rng: Random, part_bytes: int) -> CutLimits:
+    """Return limits under which a waiting wallet often makes cuts full, and prunes them."""
+    return AWAITED_LIMITS._replace(
+        part_bytes=part_bytes,
+        increments=rng.choice((2, 6, 20)),
+        superseded_ms=rng.choice((0, 5_000)),
+        bookmark_step=rng.choice((1, 10)),
+        resend_s=rng.choice(_RESENDS_S),
+    )
+
+
 class BackupProcess(Process):
     """A process that writes to the location. It builds its snapshots without child processes."""
 
     writes_backup = True
     plan: BackupPlan
+    awaited_limits: CutLimits | None = None
+    """Set for a service whose cuts the wallet waits for."""
     metrics: BackupMetrics | None = None
     """None while the process starts."""
 
@@ -82,14 +98,15 @@ class BackupProcess(Process):
             data_dir=self.settings.data_dir,
             snapshot_events=_SNAPSHOT_EVENTS,
             publishes_snapshots=self.plan.publishes_snapshots,
-            copier_count=self.plan.copier_count,
+            copier_count=0 if self.awaited_limits else self.plan.copier_count,
         )
         return BackupContext(
             broker=connection,
             settings=settings,
             location=archive.location,
             marks_dir=self.plan.marks_dir,
-            limits=self.plan.limits,
+            limits=self.awaited_limits or self.plan.limits,
+            is_awaited=self.awaited_limits is not None,
             stop=self.stop,
             on_ready=self._note_ready,
             now_ms=self.plan.now_ms,

@@ -3,7 +3,8 @@
 Every response states the sequence at which it holds. The books know the state at that sequence,
 because every event is audited before a reader sees it. A current balance must be linearizable: it
 reflects every event that was in the journal when the query was sent. An only reader may omit the
-events of the last second, unless a client had seen them.
+events of the last second, unless a client had seen them. A wallet that waits for its backup may omit
+any event that no client had seen.
 """
 
 import asyncio
@@ -76,6 +77,8 @@ class Queries:
         self._has_only_reader = has_only_reader
         self._shown_sequence = 0
         """The latest that a client has seen. It has a meaning only before the first split."""
+        self.shown_if_waiting: Callable[[int], int | None] = lambda _partition: None
+        """Returns the latest sequence that a client has seen in a partition, if the wallet waits."""
         self.searches = Searches(auditor, rng)
         self._rng = rng
         self._auditor = auditor
@@ -170,7 +173,10 @@ class Queries:
         """Return the sequence that the response must reflect if the query is sent now."""
         if query.at_ms is not None or query.at_sequence is not None:
             return 0
-        sequence = self._auditor.journals[self._books.partition_of(query.account_id)].sequence
+        partition = self._books.partition_of(query.account_id)
+        if (shown := self.shown_if_waiting(partition)) is not None:
+            return shown
+        sequence = self._auditor.journals[partition].sequence
         if self._has_only_reader():
             recent_s = asyncio.get_running_loop().time() - _UNSEEN_S_MAX
             stored_at_s = self._auditor.stored_at_s

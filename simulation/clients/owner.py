@@ -1,6 +1,7 @@
 """A client that may watch an account only while it owns it."""
 
 import asyncio
+from contextvars import Context
 from random import Random
 
 from proxy.access.identity import Scope, identify
@@ -9,7 +10,7 @@ from proxy.live.send_queue import Update
 from simulation.audit.books import InvariantError
 from simulation.audit.records import Account
 from simulation.cases import OWNER_UNSUBSCRIBED
-from simulation.processes import unless_gone
+from simulation.processes import Delivery, unless_gone
 from simulation.world import World
 
 
@@ -36,8 +37,10 @@ class WatchingOwner:
             if not proxy.is_alive or proxy.watches is None:
                 continue
             self.identity = identify(settings.owner, [Scope.READ])
-            # An only reader may not know of an event that it has yet to acknowledge.
-            oldest = self._account.history[0] if self._world.has_only_reader else settings
+            # An only reader may not know of an event that it has yet to acknowledge, and no
+            # reader knows of one that waits for the backup.
+            may_lag = self._world.has_only_reader or self._world.waits
+            oldest = self._account.history[0] if may_lag else settings
             self._oldest_sequence = oldest.sequence
             self._ended = asyncio.Event()
             proxy.watches.watch(self, self._account.account_id, None)
@@ -52,6 +55,7 @@ class WatchingOwner:
             self._world.cases[OWNER_UNSUBSCRIBED] += 1
             self._ended.set()
         else:
+            Context().run(self._world.deliver, Delivery(None, update, self._world.now_s()))
             # An owner who got the account back may see what happened in between.
             is_right = owner in self._owners_since(message["sequence"])
         if not is_right:

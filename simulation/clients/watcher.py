@@ -14,7 +14,7 @@ from proxy.live.watches import Watches
 from simulation.audit.books import InvariantError
 from simulation.cases import RESUMED, RESUMED_WITHIN_EVENT
 from simulation.checks.changes import Changes
-from simulation.processes import unless_gone
+from simulation.processes import Delivery, unless_gone
 from simulation.world import World
 
 _LEAVE_PROBABILITY: Final = 0.05
@@ -74,6 +74,7 @@ class Watcher:
         if message["type"] == "error":
             self._world.on_violation(InvariantError(f"a subscription failed: {message}"))
             return
+        self._world.deliver(Delivery(None, update, self._world.now_s()))
         try:
             self._changes.take(message)
         except InvariantError as violation:
