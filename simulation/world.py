@@ -136,7 +136,7 @@ class Appended:
 class World:
     """The broker and the processes of one run, with methods to inject faults."""
 
-    def __init__(self, seed: int, folder: Path, loop: PausingLoop, slots: SlotMap) -> None:
+    def __init__(self, seed: int, folder: Path, loop: PausingLoop, slots: SlotMap) -> None:  # noqa: PLR0915  # one per setting
         self.now_s: Callable[[], float] = loop.time
         self.faults = Counter[str]()
         self.cases = Counter[str]()
@@ -298,7 +298,7 @@ class World:
             self.set_waiting(waits=self.waits)
 
     def set_waiting(self, *, waits: bool) -> None:
-        """Change the setting of the stopped wallet. A waiting one has one service and no copiers."""
+        """Change the stopped wallet's setting. A waiting one has one service and no copiers."""
         self.waits = waits
         for reader in self.readers:
             reader.is_gated = waits

@@ -98,6 +98,8 @@ class Promises:
         self._acknowledgements: list[_Acknowledgement] = []
         self._cuts: dict[str, Cut] = {}
         """All that were ever stored, by name."""
+        self._full_cuts: set[str] = set()
+        """The names of those that were full, at once or after a replacement."""
         self._newest: Cut | None = None
         self._archived = Counter[str]()
         """By journal, the stream sequence up to which its parts have been compared with NATS."""
@@ -205,6 +207,7 @@ class Promises:
         is_same = as_before == former and cut.tips == former.tips
         check(is_same, f"{name} was replaced with another cut")
         self._check_content(cut)
+        self._full_cuts.add(name)
         self._world.cases[CUT_MADE_FULL] += 1
 
     def _check_truncation(self, stream: Stream) -> None:
@@ -218,6 +221,8 @@ class Promises:
             return  # a delayed write has reused the number of a pruned cut, which nothing reads
         previous = self._newest
         self._cuts[name] = cut
+        if cut.full_number == cut.number:
+            self._full_cuts.add(name)
         self._newest = self._with_messages(cut)
         self._world.cases[CUT_STORED] += 1
         self._world.cases[CUT_WITH_TAILS] += bool(cut.tails)
@@ -291,10 +296,10 @@ class Promises:
         newest = self._newest
         if newest is None:
             return
-        superseded = newest
-        while superseded.full_number == newest.full_number and superseded.number > 1:
-            superseded = self._cuts[cut_name(newest.timeline, superseded.number - 1)]
-        for number in range(superseded.full_number, newest.number + 1):
+        oldest = max(newest.full_number - 1, 1)
+        while cut_name(newest.timeline, oldest) not in self._full_cuts:
+            oldest -= 1
+        for number in range(oldest, newest.number + 1):
             yield self._cuts[cut_name(newest.timeline, number)]
 
     def _has_parts(self, stream: Stream, last: int) -> bool:

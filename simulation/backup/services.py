@@ -1,12 +1,16 @@
 """The real backup service and its copiers, as simulated processes."""
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final
+from unittest.mock import patch
 
+from backup.history.snapshots import SnapshotBuilder
+from backup.service import upkeep
 from backup.service.awaited_cuts import AWAITED_LIMITS
 from backup.service.bootstrap import serve_backup, serve_copier
 from backup.service.context import BackupContext, BackupSettings
@@ -73,6 +77,21 @@ def choose_awaited_limits(rng: Random, part_bytes: int) -> CutLimits:
         bookmark_step=rng.choice((1, 10)),
         resend_s=rng.choice(_RESENDS_S),
     )
+
+
+def without_snapshot_children() -> AbstractContextManager[object]:
+    """Make an awaited service build its snapshots itself. A child has no virtual time."""
+    return patch.object(upkeep, "SnapshotProcess", _OwnBuilder)
+
+
+class _OwnBuilder:
+    """Takes the place of a `SnapshotProcess`."""
+
+    def __init__(self, builder: SnapshotBuilder) -> None:
+        self.publish = builder.publish
+
+    def close(self) -> None:
+        """Do nothing: there is no child."""
 
 
 class BackupProcess(Process):

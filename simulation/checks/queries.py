@@ -3,8 +3,8 @@
 Every response states the sequence at which it holds. The books know the state at that sequence,
 because every event is audited before a reader sees it. A current balance must be linearizable: it
 reflects every event that was in the journal when the query was sent. An only reader may omit the
-events of the last second, unless a client had seen them. A wallet that waits for its backup may omit
-any event that no client had seen.
+events of the last second, unless a client had seen them. A wallet that waits for its backup may
+omit any event that no client had seen.
 """
 
 import asyncio
@@ -78,7 +78,7 @@ class Queries:
         self._shown_sequence = 0
         """The latest that a client has seen. It has a meaning only before the first split."""
         self.shown_if_waiting: Callable[[int], int | None] = lambda _partition: None
-        """Returns the latest sequence that a client has seen in a partition, if the wallet waits."""
+        """Returns a partition's latest sequence that a client has seen, if the wallet waits."""
         self.searches = Searches(auditor, rng)
         self._rng = rng
         self._auditor = auditor
