@@ -95,6 +95,11 @@ class ChainVerifier:
         self._orphans: list[str] = []
         """A description of each orphan since the tip."""
 
+    @property
+    def is_holding(self) -> bool:
+        """Whether the newest frame waits for its successor."""
+        return bool(self._held)
+
     def verify(self, message: StoredMessage) -> list[Link]:
         """Take the next message, and return the frames that are now ready to be applied.
 

@@ -1,6 +1,8 @@
 """Behind its output gate, a reader shows only the frames that the backup has."""
 
 import asyncio
+from collections import Counter
+from random import Random
 
 import msgspec
 import pytest
@@ -13,10 +15,15 @@ from contracts.messages.queries import (
     NotFound,
     TransferQuery,
 )
-from contracts.subjects import STORED_SUBJECT
+from contracts.subjects import STORED_SUBJECT, journal_stream
+from infra.broker.high_water_mark import high_water_mark_path, read_high_water_mark
 from infra.broker.stored_ends import HELD_S_MAX, LEASE_S, StoredEnds, Wanted
+from infra.runtime.settings import JournalSettings
+from reader.bootstrap import serve_on
+from simulation.network_model import SeededNetworkModel
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.running import Journals, Running
+from tests.reader.test_forged_parts import FRAME_COUNT, Wallet
 
 pytestmark = pytest.mark.virtual_time
 
@@ -139,3 +146,27 @@ async def test_a_reader_that_restarts_in_an_outage_serves_what_it_had_shown(scen
     await scene.journals.server.connect().serve(STORED_SUBJECT, scene.respond)
     await starting
     await reader.__aexit__()
+
+
+async def test_a_reader_starts_when_the_backup_ends_at_the_first_frame_in_nats(tmp_path):
+    """So it is after a restore, if a writer appends a frame between the first cut and the start."""
+    wallet = Wallet(tmp_path)
+    await wallet.append(1, FRAME_COUNT)
+    await wallet.truncate()
+    stored = wallet.server.streams[journal_stream(0)].first
+
+    async def respond(_request):
+        await asyncio.sleep(0.001)
+        return msgspec.msgpack.encode(StoredEnds({0: stored}, 0, LEASE_S))
+
+    await wallet.server.connect().serve(STORED_SUBJECT, respond)
+    wallet.server.network_model = SeededNetworkModel(Random(0), Counter(), Counter())
+    wallet.server.network_model.is_over = True
+    broker = wallet.server.connect()
+    broker.archive = wallet.archive
+    settings = JournalSettings(partition_count=1, data_dir=tmp_path, archive=wallet.archive)
+    stop = asyncio.Event()
+    await serve_on(broker, settings, stop, ready=stop.set, is_gated=True)
+
+    mark = read_high_water_mark(high_water_mark_path(tmp_path, 0, "reader"))
+    assert mark.stream_sequence == stored
