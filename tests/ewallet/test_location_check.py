@@ -31,7 +31,7 @@ def location(tmp_path):
 
 @pytest.fixture
 def check(location, tmp_path):
-    return LocationCheck(Archive(location), SECRET, tmp_path, accepts_empty=False)
+    return LocationCheck(Archive(location), SECRET, tmp_path, accepts_empty=False, may_lag=True)
 
 
 def fail_links(patch, number):
@@ -68,4 +68,7 @@ async def test_only_a_wallet_that_has_a_backup_pays_through_a_passing_fault(
     async with CutWriter(broker, location, SECRET) as cuts:
         await cuts.catch_up()
     assert await attempt_during_the_fault() is with_backup
+    data_dir = location.path.parent
+    check = LocationCheck(Archive(location), SECRET, data_dir, accepts_empty=False, may_lag=False)
+    assert await attempt_during_the_fault() is Result.UNCHECKED
     assert await check.attempt(broker) is Result.PASSED
