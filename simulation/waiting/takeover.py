@@ -33,12 +33,11 @@ from simulation.waiting.payer import Payer
 from simulation.waiting.promise_audit import PromiseAudit
 from simulation.world import Outage, World
 
-_TWO_RESTORES_SHARE: Final = 0.6
 _EARLY_RETURN_SHARE: Final = 0.15
-_STEP_DELAYS_S: Final = (0.0, 0.0, 0.02, 1.0)
-_SECOND_DELAYS_S: Final = (0.0, 0.02, 2.0, 14.5, 14.5)
-"""A restore watches the location for 13 s, so a late second one reads the first one's closure."""
-_START_DELAYS_S: Final = (0.0, 0.3, 3.0, 15.0)
+_STEP_DELAYS_S: Final = (0.0, 0.05, 0.3, 1.5)
+"""How long a restore may take between two steps. A new wallet's first cut takes about as long."""
+_DELAYS_S: Final = (0.0, 0.3, 3.0, 15.0)
+"""How long after a restore its wallet starts, or the old one returns."""
 _RIVALRY_S: Final = 8.0
 """How long all wallets run side by side."""
 _PROGRESS_S_MAX: Final = 60.0
@@ -56,6 +55,15 @@ class Fate(Enum):
     PAUSED = cases.PAUSED_RETURNED
     OVERTAKEN = cases.OVERTAKEN_RETURNED
     CUT_OFF = cases.CUT_OFF_RETURNED
+
+
+class _Steps:
+    """How far one restore has come. Both events are set if it fails."""
+
+    def __init__(self) -> None:
+        self.has_watched = asyncio.Event()
+        """Set once it has made sure that no wallet stores cuts. Next it closes the timeline."""
+        self.has_ended = asyncio.Event()
 
 
 class Takeovers:
@@ -151,7 +159,7 @@ class Takeovers:
             await asyncio.sleep(16 * self._rng.random())
         else:
             await has_restored.wait()
-            await asyncio.sleep(self._rng.choice(_START_DELAYS_S))
+            await asyncio.sleep(self._rng.choice(_DELAYS_S))
         world.cases[self._fate.value] += self._audit.is_closed(world)
         world.storage_faults.before_upload = lambda _name: None
         world.storage_faults.cut_off.clear()
@@ -160,36 +168,50 @@ class Takeovers:
     # --- the new wallets ---
 
     async def _compete(self) -> None:
-        delays_s = [0.0]
-        if self._rng.random() < _TWO_RESTORES_SHARE:
-            delays_s.append(self._rng.choice(_SECOND_DELAYS_S))
-        has_restored = asyncio.Event()
-        await asyncio.gather(
-            self._return_old(has_restored),
-            *(self._replace(each, has_restored) for each in delays_s),
-        )
+        rng = self._rng
+        first = _Steps()
+        second = _Steps()
+        match rng.choice(("alone", "side by side", "after the first")):
+            case "alone":
+                restores = [self._replace(first)]
+            case "side by side":
+                restores = [self._replace(first), self._replace(second)]
+            case _:  # the first wallet starts just as the second restore is about to close
+                restores = [
+                    self._replace(first, may_start=second.has_watched),
+                    self._replace(second, may_begin=first.has_ended),
+                ]
+        await asyncio.gather(self._return_old(first.has_ended), *restores)
         origins = [each.machine.restored_from for each in self._payers[1:]]
         parents = [origin.timeline for origin in origins if origin]
         self._world.cases[cases.RESTORED_TWICE] += len(set(parents)) < len(parents)
         await asyncio.sleep(_RIVALRY_S)
 
-    async def _replace(self, delay_s: float, has_restored: asyncio.Event) -> None:
-        """Restore on a new machine, and start that wallet. Set the event in between."""
-        await asyncio.sleep(delay_s)
+    async def _replace(
+        self,
+        steps: _Steps,
+        *,
+        may_begin: asyncio.Event | None = None,
+        may_start: asyncio.Event | None = None,
+    ) -> None:
+        """Restore on a new machine, and start that wallet."""
+        if may_begin:
+            await may_begin.wait()
         try:
-            payer = await self._restore()
+            payer = await self._restore(steps.has_watched)
         except FatalError as error:
             check(any(each in str(error) for each in _GONE_ON), f"a restore failed: {error}")
             self._world.trace.record(f"no restore: {error}")
             self._world.cases[cases.RESTORE_REJECTED] += 1
             return
         finally:
-            has_restored.set()
-        await asyncio.sleep(self._rng.choice(_START_DELAYS_S))
+            steps.has_watched.set()
+            steps.has_ended.set()
+        await (may_start.wait() if may_start else asyncio.sleep(self._rng.choice(_DELAYS_S)))
         payer.machine.start()
         self._begin_paying(payer)
 
-    async def _restore(self) -> Payer:
+    async def _restore(self, has_watched: asyncio.Event) -> Payer:
         """Take the steps of `ewallet restore --supersede`. Raise FatalError if one rejects it."""
         world = self._world
         location = world.location
@@ -200,13 +222,14 @@ class Takeovers:
             check(not reason, f"the restore of cut {cut.number} is incomplete, because {reason}")
         origin = await origin_at(location, cut, SnapshotStore(location, BACKUP_SECRET))
 
-        await asyncio.sleep(self._rng.choice(_STEP_DELAYS_S))
+        await self._hesitate()
         takeover = plan_takeover(location)
         await check_stopped(location, takeover.superseded)
         if cut.complete_in == address_of(location):
             takeover.check_ends_at(cut, location)
 
-        await asyncio.sleep(self._rng.choice(_STEP_DELAYS_S))
+        has_watched.set()
+        await self._hesitate()
         old = next(each.machine for each in self._payers if each.machine.timeline == cut.timeline)
         machine = world.other_machine()
         await restore_into(machine, old, location, cut, origin, takeover=takeover)
@@ -214,6 +237,9 @@ class Takeovers:
         self._audit.watch(machine)
         self._payers.append(Payer(machine, self._rng))
         return self._payers[-1]
+
+    async def _hesitate(self) -> None:
+        await asyncio.sleep(self._rng.choice(_STEP_DELAYS_S) * self._rng.random())
 
     async def _lose_all(self) -> None:
         """Crash every machine, and wait until no delayed upload can arrive."""
@@ -226,7 +252,7 @@ class Takeovers:
     async def _restore_last(self) -> None:
         """Check that the location still yields a wallet with every outcome, and that it pays."""
         self._is_promised |= any(each.outcomes for each in self._payers[1:])
-        last = await self._restore()
+        last = await self._restore(asyncio.Event())
         last.machine.may_be_replaced = False
         last.machine.start()
         self._begin_paying(last)
