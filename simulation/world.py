@@ -300,8 +300,8 @@ class World:
     def set_waiting(self, *, waits: bool) -> None:
         """Change the stopped wallet's setting. A waiting one has one service and no copiers."""
         self.waits = waits
-        for reader in self.readers:
-            reader.is_gated = waits
+        for process in self.processes:
+            process.is_gated = waits
         service = self.backup_processes[0]
         service.awaited_limits = self._awaited_limits if waits else None
         self.wanted = [each for each in self.wanted if not each.writes_backup]

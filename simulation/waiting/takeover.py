@@ -11,7 +11,7 @@ has its faults throughout. `PromiseAudit` checks what each wallet shows meanwhil
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
-from enum import Enum
+from enum import Enum, auto
 from random import Random
 from typing import Final
 from unittest.mock import patch
@@ -38,7 +38,7 @@ _STEP_DELAYS_S: Final = (0.0, 0.05, 0.3, 1.5)
 """How long a restore may take between two steps. A new wallet's first cut takes about as long."""
 _DELAYS_S: Final = (0.0, 0.3, 3.0, 15.0)
 """How long after a restore its wallet starts, or the old one returns."""
-_RIVALRY_S: Final = 8.0
+_OVERLAP_S: Final = 8.0
 """How long all wallets run side by side."""
 _PROGRESS_S_MAX: Final = 60.0
 _POLL_S: Final = 0.1
@@ -55,6 +55,15 @@ class Fate(Enum):
     PAUSED = cases.PAUSED_RETURNED
     OVERTAKEN = cases.OVERTAKEN_RETURNED
     CUT_OFF = cases.CUT_OFF_RETURNED
+
+
+class Rivalry(Enum):
+    """Whether a second restore competes with the first."""
+
+    NONE = auto()
+    SIDE_BY_SIDE = auto()
+    AFTER_THE_FIRST = auto()
+    """It reads the first one's closure, and is about to close just as that wallet starts."""
 
 
 class _Steps:
@@ -74,6 +83,7 @@ class Takeovers:
         self._audit = audit
         self._rng = rng
         self._fate = rng.choice(list(Fate))
+        self._rivalry = rng.choice([*Rivalry, Rivalry.AFTER_THE_FIRST])
         self._payers = [Payer(world, rng)]
         """One for each wallet, beginning with the old one's."""
         self._paying: list[asyncio.Task[None]] = []
@@ -168,15 +178,14 @@ class Takeovers:
     # --- the new wallets ---
 
     async def _compete(self) -> None:
-        rng = self._rng
         first = _Steps()
         second = _Steps()
-        match rng.choice(("alone", "side by side", "after the first")):
-            case "alone":
+        match self._rivalry:
+            case Rivalry.NONE:
                 restores = [self._replace(first)]
-            case "side by side":
+            case Rivalry.SIDE_BY_SIDE:
                 restores = [self._replace(first), self._replace(second)]
-            case _:  # the first wallet starts just as the second restore is about to close
+            case Rivalry.AFTER_THE_FIRST:
                 restores = [
                     self._replace(first, may_start=second.has_watched),
                     self._replace(second, may_begin=first.has_ended),
@@ -185,7 +194,7 @@ class Takeovers:
         origins = [each.machine.restored_from for each in self._payers[1:]]
         parents = [origin.timeline for origin in origins if origin]
         self._world.cases[cases.RESTORED_TWICE] += len(set(parents)) < len(parents)
-        await asyncio.sleep(_RIVALRY_S)
+        await asyncio.sleep(_OVERLAP_S)
 
     async def _replace(
         self,

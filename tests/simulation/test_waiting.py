@@ -81,11 +81,11 @@ def test_a_pruner_that_deletes_fences_is_caught(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.nightly
 def test_a_paused_service_that_no_fence_stops_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """No cut lists a fence, so only what the old wallet shows can give it away."""
-    adopt = CutWriter._adopt
+    adopt = CutWriter._adopt  # noqa: SLF001  # the rule has no public name
 
     async def adopt_without_fences(cuts: CutWriter, numbers: list[int]) -> None:
         await adopt(cuts, numbers)
-        cuts._fences = ()
+        cuts._fences = ()  # noqa: SLF001
 
     monkeypatch.setattr(CutWriter, "_adopt", adopt_without_fences)
     failure = first_failure(OVERTAKEN)
