@@ -55,8 +55,8 @@ class StorageFaults:
         self.is_over = False
         self.cut_off: set[Process] = set()
         """The processes that can neither write to the location nor read its cuts and claims."""
-        self.before_upload: Callable[[str], None] = lambda _name: None
-        """Gets the name of each object that is about to be created. It may raise Paused."""
+        self.before_upload: list[Callable[[str], None]] = []
+        """Each gets the name of each object that is about to be created, and may raise Paused."""
         self._faults = faults
         self._crash = crash
         self._fault_share = rng.choice(_FAULT_SHARES)
@@ -133,7 +133,8 @@ class SimulatedFolder(Folder):
 
     def upload(self, name: str, source: BinaryIO) -> None:
         """See Location."""
-        self.faults.before_upload(name)
+        for callback in self.faults.before_upload:
+            callback(name)
         upload = partial(super().upload, name, BytesIO(source.read()))
         self.faults.attempt(partial(self._logged, name, upload))
 

@@ -1,7 +1,7 @@
 """Replaces the wallet with one from a backup, by the steps that `ewallet restore` takes."""
 
-from backup.history.stored_cuts import Cut, current_timelines
-from backup.restore.completeness import Circumstances, why_incomplete
+from backup.history.stored_cuts import Cut
+from backup.restore.completeness import of_takeover, why_incomplete
 from backup.restore.journals import check_vacant, continuing, timelines_to_supersede
 from backup.restore.origin import Origin
 from backup.restore.point import hand_over_snapshots
@@ -9,9 +9,8 @@ from backup.restore.takeover import Takeover
 from contracts.subjects import journal_stream
 from infra.backup.archive import Archive
 from infra.backup.inventory import Inventory, describe_holes
-from infra.backup.locations import Location, address_of
+from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore
-from infra.backup.timeline import timelines_with_cuts
 from infra.recovery.backup_check import wallet_timeline
 from simulation.audit.books import check
 from simulation.processes import BACKUP_SECRET
@@ -19,18 +18,8 @@ from simulation.world import World
 
 
 def why_lossy(location: Location, cut: Cut) -> str:
-    """Return why a restore that takes a location over would call itself incomplete, or ""."""
-    current = current_timelines(location, timelines_with_cuts(location), BACKUP_SECRET)
-    known = Circumstances(
-        promised_in=cut.complete_in,
-        source=address_of(location),
-        target=address_of(location),
-        is_current=current == [cut.timeline],
-        has_secret=True,
-        has_until=False,
-        is_declared_incomplete=False,
-    )
-    return why_incomplete(known)
+    """Return why a restore that takes a location over can't rely on the cut's promise, or ""."""
+    return why_incomplete(of_takeover(location, cut, BACKUP_SECRET)._replace(is_split=False))
 
 
 def plan_takeover(location: Location, split_parent: str | None = None) -> Takeover:

@@ -9,7 +9,7 @@ has its faults throughout. `PromiseAudit` checks what each wallet shows meanwhil
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from enum import Enum, auto
 from random import Random
@@ -22,6 +22,7 @@ from backup.restore.journals import check_stopped
 from backup.restore.point import origin_at
 from infra.backup.locations import address_of
 from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.timeline import cut_name
 from infra.runtime.process import FatalError
 from simulation import cases
 from simulation.audit.books import check
@@ -64,15 +65,36 @@ class Rivalry(Enum):
     SIDE_BY_SIDE = auto()
     AFTER_THE_FIRST = auto()
     """It reads the first one's closure, and is about to close just as that wallet starts."""
+    AFTER_A_CUT = auto()
+    """The same, but it closes between that wallet's first cut and its final closure."""
 
 
-class _Steps:
-    """How far one restore has come. Both events are set if it fails."""
+class _Pause:
+    """Pauses a wallet's backup service just before it uploads a certain cut."""
 
-    def __init__(self) -> None:
-        self.has_watched = asyncio.Event()
-        """Set once it has made sure that no wallet stores cuts. Next it closes the timeline."""
-        self.has_ended = asyncio.Event()
+    def __init__(self, machine: World, is_due: Callable[[str], bool]) -> None:
+        """`is_due` gets the name of each cut that the service is about to upload."""
+        self.name = ""
+        """That of the cut before which the service is paused, once it is."""
+        self._machine = machine
+        self._is_due = is_due
+        machine.storage_faults.before_upload.append(self._take_upload)
+
+    def end(self) -> None:
+        """Let the service go on."""
+        self._machine.storage_faults.before_upload.remove(self._take_upload)
+        self._machine.bring_back()
+
+    def _take_upload(self, name: str) -> None:
+        life = current_life()
+        service = self._machine.backup_processes[0]
+        if life is None or life.process is not service or "/cuts/" not in name:
+            return
+        if not self.name and self._is_due(name):
+            self.name = name
+            self._machine.take_out(service, Outage.PAUSED)
+        if self.name:  # also the other copies of a hedged upload
+            raise Paused
 
 
 class Takeovers:
@@ -83,12 +105,14 @@ class Takeovers:
         self._audit = audit
         self._rng = rng
         self._fate = rng.choice(list(Fate))
-        self._rivalry = rng.choice([*Rivalry, Rivalry.AFTER_THE_FIRST])
+        self._rivalry = rng.choice(list(Rivalry))
         self._payers = [Payer(world, rng)]
         """One for each wallet, beginning with the old one's."""
         self._paying: list[asyncio.Task[None]] = []
-        self._paused_before = ""
-        """The name of the cut that the paused service is about to upload."""
+        self._pause: _Pause | None = None
+        """That of the old wallet's service."""
+        self._has_restored = asyncio.Event()
+        """Set once a restore has succeeded or failed."""
         self._is_promised = True
         """False if a service that the wallet doesn't wait for has stored the newest cut."""
 
@@ -97,7 +121,7 @@ class Takeovers:
         world = self._world
         world.start()
         await self._payers[0].open_accounts()
-        self._begin_paying(self._payers[0])
+        self._start(self._payers[0])
         await self._check_progress()
         world.storage_faults.is_over = False
         await asyncio.sleep(2 * self._rng.random())
@@ -124,21 +148,12 @@ class Takeovers:
             case Fate.CUT_OFF:
                 world.storage_faults.cut_off.update(world.processes)
             case Fate.PAUSED | Fate.OVERTAKEN:
-                world.storage_faults.before_upload = self._pause_service
-                await self._until(lambda: bool(self._paused_before), "the service stores no cut")
-        if self._fate is Fate.OVERTAKEN:
-            await self._overtake()
+                pause = self._pause = _Pause(world, lambda _name: True)
+                await self._until(lambda: bool(pause.name), "the service stores no cut")
+                if self._fate is Fate.OVERTAKEN:
+                    await self._overtake(pause.name)
 
-    def _pause_service(self, name: str) -> None:
-        """Raise Paused if the old wallet's service is about to upload a cut."""
-        life = current_life()
-        if life and life.process is self._world.backup_processes[0] and "/cuts/" in name:
-            if not self._paused_before:
-                self._paused_before = name
-                self._world.take_out(life.process, Outage.PAUSED)
-            raise Paused
-
-    async def _overtake(self) -> None:
+    async def _overtake(self, paused_before: str) -> None:
         """Let another service store cuts until it has pruned the next two of the paused one."""
         world = self._world
         paused, other = world.backup_processes[:2]
@@ -149,7 +164,7 @@ class Takeovers:
         other.awaited_limits = limits if self._is_promised else None
         world.start_peer(paused)
 
-        folder, _, number = self._paused_before.rpartition("/")
+        folder, _, number = paused_before.rpartition("/")
         next_name = f"{folder}/{int(number) + 1:0{len(number)}}"
         changes = world.location.changes
         start = len(changes)
@@ -162,65 +177,83 @@ class Takeovers:
         world.wanted.remove(other)
         world.crash(other)
 
-    async def _return_old(self, has_restored: asyncio.Event) -> None:
+    async def _return_old(self) -> None:
         """Let the old wallet go on, usually once a restore has closed its timeline."""
         world = self._world
         if self._rng.random() < _EARLY_RETURN_SHARE:
             await asyncio.sleep(16 * self._rng.random())
         else:
-            await has_restored.wait()
+            await self._has_restored.wait()
             await asyncio.sleep(self._rng.choice(_DELAYS_S))
         world.cases[self._fate.value] += self._audit.is_closed(world)
-        world.storage_faults.before_upload = lambda _name: None
         world.storage_faults.cut_off.clear()
-        world.bring_back()
+        if self._pause:
+            self._pause.end()
 
     # --- the new wallets ---
 
     async def _compete(self) -> None:
-        first = _Steps()
-        second = _Steps()
         match self._rivalry:
             case Rivalry.NONE:
-                restores = [self._replace(first)]
+                restores = [self._replace()]
             case Rivalry.SIDE_BY_SIDE:
-                restores = [self._replace(first), self._replace(second)]
-            case Rivalry.AFTER_THE_FIRST:
-                restores = [
-                    self._replace(first, may_start=second.has_watched),
-                    self._replace(second, may_begin=first.has_ended),
-                ]
-        await asyncio.gather(self._return_old(first.has_ended), *restores)
+                restores = [self._replace(), self._replace()]
+            case Rivalry.AFTER_THE_FIRST | Rivalry.AFTER_A_CUT:
+                restores = [self._replace_in_turn()]
+        await asyncio.gather(self._return_old(), *restores)
         origins = [each.machine.restored_from for each in self._payers[1:]]
         parents = [origin.timeline for origin in origins if origin]
         self._world.cases[cases.RESTORED_TWICE] += len(set(parents)) < len(parents)
         await asyncio.sleep(_OVERLAP_S)
 
-    async def _replace(
-        self,
-        steps: _Steps,
-        *,
-        may_begin: asyncio.Event | None = None,
-        may_start: asyncio.Event | None = None,
-    ) -> None:
-        """Restore on a new machine, and start that wallet."""
-        if may_begin:
-            await may_begin.wait()
+    async def _replace(self) -> None:
+        await self._start_later(await self._try_restore(self._hesitate))
+
+    async def _replace_in_turn(self) -> None:
+        """Restore twice. The first wallet starts when the second restore is about to close."""
+        first = await self._try_restore(self._hesitate)
+        if first is None:
+            return
+        machine = first.machine
+        first_cut = self._world.location.path / cut_name(machine.timeline, 1)
+        is_paused = self._rivalry is Rivalry.AFTER_A_CUT
+
+        def is_due(name: str) -> bool:
+            is_closure = not name.startswith(f"recent/{machine.timeline}/")
+            return is_paused and is_closure and first_cut.exists()
+
+        pause = _Pause(machine, is_due)
+
+        async def start_first() -> None:
+            self._start(first)
+            await self._hesitate()
+            if is_paused:
+                await self._until(lambda: bool(pause.name or first.outcomes), "no wallet pays")
+
+        second = await self._try_restore(start_first)
+        pause.end()
+        if not machine.alive:  # the second restore was rejected early
+            self._start(first)
+        await self._start_later(second)
+
+    async def _start_later(self, payer: Payer | None) -> None:
+        if payer:
+            await asyncio.sleep(self._rng.choice(_DELAYS_S))
+            self._start(payer)
+
+    async def _try_restore(self, before_closing: Callable[[], Awaitable[None]]) -> Payer | None:
+        """Like `_restore`, but return None if the restore yields to another wallet."""
         try:
-            payer = await self._restore(steps.has_watched)
+            return await self._restore(before_closing)
         except FatalError as error:
             check(any(each in str(error) for each in _GONE_ON), f"a restore failed: {error}")
             self._world.trace.record(f"no restore: {error}")
             self._world.cases[cases.RESTORE_REJECTED] += 1
-            return
+            return None
         finally:
-            steps.has_watched.set()
-            steps.has_ended.set()
-        await (may_start.wait() if may_start else asyncio.sleep(self._rng.choice(_DELAYS_S)))
-        payer.machine.start()
-        self._begin_paying(payer)
+            self._has_restored.set()
 
-    async def _restore(self, has_watched: asyncio.Event) -> Payer:
+    async def _restore(self, before_closing: Callable[[], Awaitable[None]]) -> Payer:
         """Take the steps of `ewallet restore --supersede`. Raise FatalError if one rejects it."""
         world = self._world
         location = world.location
@@ -237,8 +270,7 @@ class Takeovers:
         if cut.complete_in == address_of(location):
             takeover.check_ends_at(cut, location)
 
-        has_watched.set()
-        await self._hesitate()
+        await before_closing()
         old = next(each.machine for each in self._payers if each.machine.timeline == cut.timeline)
         machine = world.other_machine()
         await restore_into(machine, old, location, cut, origin, takeover=takeover)
@@ -261,10 +293,9 @@ class Takeovers:
     async def _restore_last(self) -> None:
         """Check that the location still yields a wallet with every outcome, and that it pays."""
         self._is_promised |= any(each.outcomes for each in self._payers[1:])
-        last = await self._restore(asyncio.Event())
+        last = await self._restore(self._hesitate)
         last.machine.may_be_replaced = False
-        last.machine.start()
-        self._begin_paying(last)
+        self._start(last)
         await self._check_progress()
         for payer in self._payers[:-1]:
             await last.check_recorded(dict([*payer.outcomes.items()][-_RECORDS_MAX:]))
@@ -272,7 +303,9 @@ class Takeovers:
 
     # --- clients ---
 
-    def _begin_paying(self, payer: Payer) -> None:
+    def _start(self, payer: Payer) -> None:
+        """Start a wallet unless it runs, and its client."""
+        payer.machine.start()
         self._paying.append(asyncio.create_task(payer.run()))
 
     async def _check_progress(self) -> None:
