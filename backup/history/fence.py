@@ -25,6 +25,8 @@ from infra.backup.locations import Location
 from infra.backup.succession import (
     Closure,
     closer_of,
+    has_lost_to,
+    is_confirmed,
     newest_cut_numbers,
     outrun_message,
     overtaken_message,
@@ -101,7 +103,9 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
             if final_closer(location, cut) or (closer == timeline and not is_final):
                 break
             has_grown = bool(head.secret) and cut.length > lengths[old]
-            if has_grown and closer != timeline:
+            if has_grown and not (
+                closer == timeline or has_lost_to(location, old, timeline, secret)
+            ):
                 raise FatalError(outrun_message(location, old))
             promise = "" if is_final else cut.complete_in
             if _append(location, head, Closure(timeline, is_final), promise):
@@ -111,15 +115,15 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
 def withdraw_promise(location: Location, timeline: str, secret: str) -> None:
     """Make sure that no restore takes a location for complete, before its wallet stops waiting.
 
-    Raise FatalError if a restore has closed the timeline.
+    Raise FatalError if a restore has closed the timeline, or one that it has claimed.
     """
+    if not is_confirmed(location, timeline, None):  # a restore may still start from a predecessor
+        close_predecessors(location, timeline, secret, is_final=True)
     while head := read_head(location, timeline, secret):
         if closer_of(location, timeline, head.cut.closure):
             raise FatalError(f"A restore has just taken {location} over, so this wallet stops.")
         if not head.cut.complete_in or _append(location, head, None, ""):
             return
-    if not cut_numbers(location, timeline):  # a restore would read its predecessor
-        close_predecessors(location, timeline, secret, is_final=True)
 
 
 def final_closer(location: Location, cut: Cut) -> str:

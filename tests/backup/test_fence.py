@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from backup.history.fence import close, close_predecessors
+from backup.history.fence import close, close_predecessors, withdraw_promise
 from backup.history.stored_cuts import (
     Cut,
     JournalCut,
@@ -186,3 +186,33 @@ def test_a_split_does_not_start_once_its_parent_has_paid(story):
     with pytest.raises(FatalError, match="has run since"):
         close_predecessors(story.location, "2", SECRET, is_final=False)
     assert read_cut(story.location, OLD, SECRET).closure is None
+
+
+def lose_after_first_cut(story, *, complete_in):
+    """Let restore 3 close the old timeline just before wallet 2 would have closed it for good."""
+    location = story.location
+    story.restore("2")
+    story.restore("3")
+    store_cut(location, replace(cut_of(location, "2", 1, 2), complete_in=complete_in), SECRET)
+    with pytest.raises(FatalError, match="another restore, timeline 3"):
+        close_predecessors(location, "2", SECRET, is_final=True)
+
+
+def test_the_cuts_of_a_wallet_that_has_lost_do_not_stop_the_winner(story):
+    lose_after_first_cut(story, complete_in=address_of(story.location))
+    story.start("3", 1)
+    assert story.shown[-1][0] == "3"
+    assert choose_timeline(story.location, None, SECRET) == "3"
+
+
+def test_a_wallet_that_has_lost_but_does_not_wait_may_have_paid(story):
+    lose_after_first_cut(story, complete_in="")
+    with pytest.raises(FatalError, match="has run since"):
+        story.start("3", 1)
+
+
+def test_a_wallet_that_has_lost_cannot_stop_waiting(story):
+    lose_after_first_cut(story, complete_in=address_of(story.location))
+    with pytest.raises(FatalError, match="another restore, timeline 3"):
+        withdraw_promise(story.location, "2", SECRET)
+    assert read_cut(story.location, "2", SECRET).complete_in
