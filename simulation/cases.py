@@ -299,6 +299,7 @@ REQUIRED: Final = (
     SWITCHED_OFF,
     RESTORE_REHEARSED,
     RESTORE_REJECTED,
+    RESTORED_TWICE,
     ERROR_CONTAINED,
     *(injected("exception", where) for where in _INJECTED_INTO),
     *(injected("file error", where) for where in _INJECTED_INTO if where != "proxy"),

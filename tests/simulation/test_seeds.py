@@ -37,8 +37,8 @@ STREAMS: Final = {
     journal_stream(partition): partition for partition in all_partitions(PARTITION_COUNT)
 }
 BACKUPS: Final = 24
-ONLY_READER_SEEDS: Final = (25, 28, 31, 33, 47, 62, 68, 75, 76, 85, 86, 96)
-"""These begin with one NATS server and one partition."""
+ONLY_READER_SEEDS: Final = (31, 47, 68, 86, 107, 150, 175, 193, 196, 241, 259, 317)
+"""These begin with one NATS server and one partition, and never wait for their backup."""
 
 _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).journals.hex())"
 
@@ -183,10 +183,14 @@ def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
 
 
 @pytest.mark.slow
-def test_a_seed_gives_the_same_journals_in_any_process() -> None:
-    """This seed has a split, copiers and a disaster."""
+@pytest.mark.parametrize(
+    "seed",
+    [24, pytest.param(52, marks=pytest.mark.nightly)],
+    ids=["a split, copiers and a disaster", "a wallet that waits for its backup"],
+)
+def test_a_seed_gives_the_same_journals_in_any_process(seed: int) -> None:
     with ThreadPoolExecutor() as at_the_same_time:
-        first, again = at_the_same_time.map(_journals, [(24, "0"), (24, "4242")])
+        first, again = at_the_same_time.map(_journals, [(seed, "0"), (seed, "4242")])
     assert first.strip()
     assert first == again
 
