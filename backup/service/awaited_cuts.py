@@ -255,5 +255,5 @@ class AwaitedCutWriter(CutWriter):
         stored = self.cut
         assert stored is not None  # noqa: S101 - it was just stored
         assert self._values is not None  # noqa: S101 - `_take_cut` has read them
-        whole = replace(cut, count=stored.count, fences=stored.fences, has_waited=True)
+        whole = replace(cut, count=stored.count, fences=stored.fences)
         self.confirmed = Confirmed(whole, self._values.revision, begun_s)

@@ -2,7 +2,7 @@
 
     find the newest stored cut ─▶ read on in NATS ─▶ store full parts ─▶ create the next cut
 
-Every step only adds objects, each atomically, and a cut comes after the files that it needs. So a
+Every step stores whole objects, atomically, and a cut comes after the files that it needs. So a
 service may die at any point, and needs no state of its own. Of several services only one creates
 each number, and the others build on its cut, unless it is from another copy of their data folder.
 """
@@ -206,7 +206,6 @@ class CutWriter:
         """By the number of a recently superseded full cut, until when a restore may read it."""
         self._oldest_kept = 0
         """The number of the cut before which `prune` may delete, or 0 if it has nothing to do."""
-        self._has_waited = self._is_awaited
         self._fences: tuple[int, ...] = ()
         """Those of the next cut."""
 
@@ -410,7 +409,6 @@ class CutWriter:
             self._kept_until_ms = {}
             self._oldest_kept = 0
             self._tails = set()
-            self._has_waited = self._is_awaited
             self._fences = ()
             self.cut = None
 
@@ -441,7 +439,8 @@ class CutWriter:
             range(self.cut.full_number, self.cut.number)
         )
         if is_lost or has_gap:
-            _log.warning("Cuts have vanished from %s. Storing a full one.", self._location)
+            if not (self.loss_count and self._needs_full_cut):  # once for each loss
+                _log.warning("Cuts have vanished from %s. Storing a full one.", self._location)
             self._note_loss()
             await self._close_copier()  # parts may have vanished too
         return max(newest, known.number if known else 0)
@@ -469,8 +468,7 @@ class CutWriter:
             await self._check_nats_has(cut)
         if cut and is_usable:
             await self._check_count(cut)
-        if cut and cut.has_waited:
-            self._has_waited = True
+        if cut:
             # The author of a promise trusts its next number without a listing.
             fence = (cut.number + 1,) if cut.complete_in else ()
             self._fences = tuple(sorted({*self._fences, *cut.fences, *fence}))
@@ -549,7 +547,7 @@ class CutWriter:
             cut = replace(cut, tails=tails)
             await self._check_tails(cut, self._copier)
         count = await self._next_count(cut)
-        cut = replace(cut, count=count, has_waited=self._has_waited, fences=self._fences)
+        cut = replace(cut, count=count, fences=self._fences)
         await self._upload(cut)
         self.cut = cut
         self._note_tails(cut)

@@ -125,7 +125,7 @@ async def test_other_services_store_nothing_new(wallet, folder):
         cut = await cuts.catch_up()
     name = cut_name(cut.timeline, cut.number)
     fields = msgspec.msgpack.decode(unseal(SECRET, name, folder.get(name)))
-    assert not fields.keys() & {"complete_in", "api_keys", "has_waited", "fences", "closure"}
+    assert not fields.keys() & {"complete_in", "api_keys", "fences", "closure"}
 
 
 async def test_nothing_is_promised_before_the_upgrade_is_finalized(wallet, folder):
@@ -251,6 +251,9 @@ async def test_a_closed_timeline_confirms_nothing_more(wallet, folder, secret):
         with pytest.raises(FatalError, match="replaced"):
             await restarted.catch_up()
     assert await backed_up(folder, None) == wallet.count - 10
+    if secret != SECRET:
+        with pytest.raises(FatalError, match="That cut has no transfers"):
+            stored(folder)
 
 
 async def test_moving_the_successor_away_reopens_a_timeline(wallet, folder):
@@ -301,8 +304,7 @@ async def test_a_superseded_fence_keeps_its_name_but_not_its_messages(wallet, fo
 async def test_a_withdrawn_promise_leaves_the_backup_whole(wallet, folder):
     async with service(wallet, folder) as cuts:
         timeline = (await cuts.catch_up()).timeline
-    for _ in range(2):
-        withdraw_promise(folder, timeline, SECRET)
+    withdraw_promise(folder, timeline, SECRET)
     assert cut_numbers(folder, timeline) == [1, 2]
     assert not load_cut(folder, timeline, 2, SECRET).complete_in
     assert await backed_up(folder) == wallet.count

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from backup.restore.completeness import Circumstances, why_incomplete
-from infra.backup.locations import Bucket, Folder, address_of
+from infra.backup.locations import Bucket, Folder, address_of, location_in
 from infra.storage.s3 import S3Path
 
 OWN = "s3://wallet/ledger"
@@ -70,3 +70,13 @@ def test_a_folder_has_one_address_however_it_is_named(tmp_path):
     (tmp_path / "backup").mkdir()
     (tmp_path / "link").symlink_to("backup")
     assert address_of(Folder(tmp_path / "link")) == address_of(Folder(tmp_path / "backup"))
+
+
+def test_an_address_at_another_endpoint_is_out_of_reach(monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "https://east.example")
+    address = address_of(Bucket(S3Path.parse(OWN)))
+    assert address_of(location_in(address)) == address
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "https://west.example")
+    for elsewhere in (address, OWN):
+        with pytest.raises(OSError, match="endpoint"):
+            location_in(elsewhere)

@@ -19,7 +19,7 @@ ADDED: Final[dict[str, str]] = {
     "Rejection.CAPPED_PAYEE_NOT_FIRST": "only a restricted transaction gets it",
     "RestoreRecord.is_rehearsal": "only a restore sets it, and a restore finalizes the upgrade",
     **dict.fromkeys(
-        ("Cut.api_keys", "Cut.closure", "Cut.complete_in", "Cut.fences", "Cut.has_waited"),
+        ("Cut.api_keys", "Cut.closure", "Cut.complete_in", "Cut.fences"),
         "a cut omits it unless its wallet has waited, which follows the finalization",
     ),
     "ReaderStatus.gate": "a status is a map, whose unknown fields are ignored",

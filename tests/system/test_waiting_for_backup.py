@@ -185,6 +185,8 @@ def test_a_moved_backup_pays_only_once_the_old_one_is_marked_as_outdated(
 ):
     wallet.stop()
     moved = shutil.copytree(location, tmp_path / "moved")
+    split = "split", "--partitions", 2, "--data-dir", wallet.data
+    assert "Start it once with the new" in run(*split, EWALLET_BACKUP=str(moved)).stderr
     away = location.rename(location.with_name("away"))
     start_waiting(wallet.configure(EWALLET_BACKUP=str(moved)))
     assert "can't be withdrawn" in wallet.errors()
@@ -242,6 +244,18 @@ def test_a_copied_data_folder_does_not_pay_elsewhere_unasked(
     assert LOSSLESS in check(location)
     spend(copy.start(option))
     assert NOT_WAITING in check(location)
+    assert "has gone on without it" in wallet.refuses_to_start()
+
+
+def test_a_separate_wallet_leaves_its_originals_backup_alone(
+    wallet, location, stacks, check, tmp_path
+):
+    wallet.stop()
+    (tmp_path / "empty").mkdir()
+    copy = stacks("copy", EWALLET_BACKUP=str(tmp_path / "empty"))
+    shutil.copytree(wallet.data, copy.data)
+    spend(copy.start(SKIP))
+    assert LOSSLESS in check(location)
 
 
 def test_a_split_fences_its_parent_and_waits_too(wallet, location, settings, stacks, check):
@@ -298,4 +312,16 @@ def test_taking_over_a_copy_is_a_rehearsal_until_the_original_is_retired(
     assert "add --force" in run("keep-restore", *new, **in_copy).stderr
     away.rename(location)
     assert f"{location}, is retired" in ewallet("keep-restore", *new, **in_copy)
+    assert "has been replaced" in wallet.refuses_to_start()
+
+
+def test_a_copy_that_is_restored_into_the_wallets_own_location_is_no_rehearsal(
+    wallet, location, settings, stacks, tmp_path
+):
+    wallet.stop()
+    copy = shutil.copytree(location, tmp_path / "copy")
+    new = stacks("new")
+    output = ewallet("restore", copy, "--supersede", "--data-dir", new.data, **settings)
+    assert "this copy may be outdated" in output
+    spend(new.start())
     assert "has been replaced" in wallet.refuses_to_start()
