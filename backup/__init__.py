@@ -34,7 +34,7 @@ These safeguards lie along that path:
     Is a part lost?                    infra/backup/inventory.py, infra/recovery/backup_check.py
       NATS still has its frames        service/refill.py
       they are gone                    base.py, base_retirement.py, infra/backup/base.py
-    May this frame be shown?           service/awaited_cuts.py, reader/service/gate.py
+    May this frame be shown?           service/waiting/awaited_cuts.py, reader/service/gate.py
     Is this restore lossless?          restore/completeness.py, ewallet/embedded/promise.py
     Was this wallet replaced?          infra/backup/succession.py, writer/service/backup_watch.py
       while it was cut off             history/fence.py, restore/takeover.py

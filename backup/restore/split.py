@@ -18,7 +18,8 @@ from pathlib import Path
 from backup.history.snapshots import advance_writer, snapshot_cursor, wallet_messages
 from backup.history.source import Frame
 from backup.history.stored_cuts import Cut, SplitPlan, base_of, read_cut
-from backup.service.cut_writer import CutLimits, CutWriter, check_may_store
+from backup.service.cut_writer import CutWriter, check_may_store
+from backup.service.limits import CutLimits
 from backup.service.refill import refill
 from contracts.chain import Tip, advance_tip
 from contracts.messages.events import PartitionSplit

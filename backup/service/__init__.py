@@ -6,6 +6,8 @@ and then stores a cut. `backup` explains those terms. In a cluster, no payment w
     bootstrap         the entry points
     context           their settings and dependencies
     cut_writer        stores the cuts
+    limits            when it stores what
+    waiting/          stores cuts on demand, if payments wait for them
     copier            copies the journals into parts
     pruner            deletes the cuts that newer ones have superseded
     upkeep            in the background, checks for lost parts and builds snapshots
@@ -15,12 +17,6 @@ and then stores a cut. `backup` explains those terms. In a cluster, no payment w
     stall_timeout     ends copying that makes no progress
     endpoints         `/metrics` and `/health`
     metrics           the service's metrics
-
-Under `ewallet up` with a named backup, every payment waits for its cut:
-
-    on_demand         stores a cut whenever a reader or a command waits for one
-    awaited_cuts      what such a cut promises, and when the wallet may show it
-    hedged_upload     sends an upload again if it hangs
 
 In a large wallet, one process can't copy all journals. Each group of partitions then gets a process
 of its own, a *copier*, which runs `copier` and `upkeep` for that group:

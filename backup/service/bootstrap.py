@@ -9,17 +9,18 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from backup.history.bound import record_stored_marks
-from backup.service.awaited_cuts import AWAITED_FOLDER_LIMITS, AWAITED_LIMITS, AwaitedCutWriter
 from backup.service.context import BackupContext, BackupSettings
 from backup.service.copier import COPY_ERRORS, describe_error
 from backup.service.copier_client import CopierError, GroupCopiers
 from backup.service.copier_messages import OWN_COPY
 from backup.service.copier_server import CopierServer
-from backup.service.cut_writer import CutLimits, CutWriter, UnsafeLocationError
+from backup.service.cut_writer import CutWriter, UnsafeLocationError
 from backup.service.finish import serve_finish_requests
+from backup.service.limits import AWAITED_FOLDER_LIMITS, AWAITED_LIMITS, BUCKET_LIMITS, CutLimits
 from backup.service.metrics import BackupMetrics
-from backup.service.on_demand import CutsOnDemand
 from backup.service.upkeep import PartChecker, publish_snapshots
+from backup.service.waiting.awaited_cuts import AwaitedCutWriter
+from backup.service.waiting.on_demand import CutsOnDemand
 from contracts.subjects import BACKUP_DELAY_SUBJECT
 from infra.backup.archive import in_archive_thread
 from infra.backup.locations import Folder, Location
@@ -50,8 +51,6 @@ _RETRY_S_MAX: Final = 30.0
 _BACKOFF: Final = 1.1
 """The pause grows by this factor with each failure, so it prolongs an outage by about a tenth."""
 _FOLDER_CHECK_S_MAX: Final = 20.0
-BUCKET_LIMITS: Final = CutLimits(listing_ms=10_000, idle_listing_ms=300_000)
-"""A bucket charges for each listing, and for its bytes."""
 _LAST_CUT_S_MAX: Final = 12.0
 """In a cluster whose writers have stopped, each round of a cut waits 3 s for them."""
 _CONCURRENT_PARTS_MAX: Final = 4
@@ -186,8 +185,8 @@ async def serve_backup(context: BackupContext) -> None:
         if settings.has_default_backup and copy_id == OWN_COPY and isinstance(location, Folder):
             tasks.append(_keep_folder(location))
         await run_until(asyncio.Event(), *tasks)
-    if isinstance(cuts, AwaitedCutWriter) and cuts.confirmed and context.marks_dir:
-        record_stored_marks(context.marks_dir, cuts.confirmed.cut)
+    if isinstance(cuts, AwaitedCutWriter) and cuts.durable and context.marks_dir:
+        record_stored_marks(context.marks_dir, cuts.durable.cut)
 
 
 async def serve_copier(number: int, context: BackupContext) -> None:

@@ -7,7 +7,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from backup.service.copier_messages import OWN_COPY
-from backup.service.cut_writer import CutLimits
+from backup.service.limits import CutLimits
 from backup.service.metrics import BackupMetrics
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.messages.status import ProcessStart

@@ -25,7 +25,7 @@ from backup.service.copier_messages import (
     Read,
     StoreTail,
 )
-from backup.service.cut_writer import CutLimits
+from backup.service.limits import CutLimits
 from contracts.chain import UnsupportedFormatError
 from contracts.messages.status import ProcessStart
 from contracts.subjects import copier_process_subject, copier_subject

@@ -11,12 +11,12 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
-from typing import ClassVar, Final, NamedTuple, Self
+from typing import ClassVar, Final, Self
 
 from msgspec.structs import replace
 
 from backup.history.fence import close_predecessors
-from backup.history.stored_cuts import IDLE_CUT_MS, Cut, SplitPlan, load_cut, store_cut
+from backup.history.stored_cuts import Cut, SplitPlan, load_cut, store_cut
 from backup.service.copier import (
     COPY_ERRORS,
     DIVERGED,
@@ -27,12 +27,13 @@ from backup.service.copier import (
     journal_copier,
 )
 from backup.service.copier_client import GroupCopiers
+from backup.service.limits import CutLimits
 from backup.service.pruner import prune_cuts
 from backup.service.stall_timeout import StallTimeout
 from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
-from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
+from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.cut_counter import CutCount, CutCounter
 from infra.backup.locations import Bucket, Location, existing
 from infra.backup.succession import (
@@ -75,40 +76,6 @@ _JUNK_NUMBER_MIN: Final = CUT_NUMBER_MAX // 10
 """No wallet stores this many cuts in 3,000 years. After a stray object, numbers may run out."""
 
 
-class CutLimits(NamedTuple):
-    """When a service stores what."""
-
-    part_bytes: int = PART_BYTES
-    increments: int = 300
-    """A full cut follows this many incremental ones, which bounds a restore's requests."""
-    increment_bytes: int = 4 * PART_BYTES
-    """Or it follows this many bytes of them per journal, which bounds a restore's download."""
-    tails: int = 900
-    """Or it follows this many of the copiers' tails, so that one request can list them."""
-    superseded_ms: int = 120_000
-    """How long superseded cuts stay. A busy wallet stores a full one every few seconds.
-
-    A new service doesn't wait for the cuts that it finds, so a crash loop can't fill the disk.
-    """
-    bookmark_step: int = 100
-    """See `prune_cuts`."""
-    idle_ms: int = IDLE_CUT_MS
-    listing_ms: int = 0
-    """How long the stored cuts and tails go unlisted, and so how long a loss may go unnoticed."""
-    idle_listing_ms: int = 0
-    """The same, if the journals have stood still since the last listing."""
-    stall_s: float = 120.0
-    """A cut in a folder, or a copier's step, fails after this long without progress."""
-    concurrent_parts: int = 1
-    """Parts that are stored at a time. With more than one, the journals are read meanwhile."""
-    reads_in_bulk: bool = False
-    """Whether to stop consuming between cuts. That saves a wake-up per frame, but takes a new
-    consumer per cut, which in a cluster is a write to the Raft log.
-    """
-    resend_s: float | None = None
-    """If payments wait for a cut, its upload is sent again after this long."""
-
-
 _LIMITS: Final = CutLimits()
 
 
@@ -149,7 +116,7 @@ class CutWriter:
     """Stores the cuts of one wallet in one location. Use it as an async context manager."""
 
     _is_awaited: ClassVar[bool] = False
-    """Whether payments wait for the cuts. See `backup.service.awaited_cuts`."""
+    """Whether payments wait for the cuts. See `backup.service.waiting.awaited_cuts`."""
 
     def __init__(
         self,

@@ -9,7 +9,7 @@ from typing import Final
 from backup.history.snapshots import events_between_publications, roles_of
 from backup.history.stored_cuts import JournalCut, load_cut
 from backup.service.copier_server import CopierServer
-from backup.service.cut_writer import CutLimits
+from backup.service.limits import CutLimits
 from bench.group.load import PARTITION, Load
 from bench.group.pace import until
 from bench.group.services import SECRET, Group

@@ -11,10 +11,9 @@ from unittest.mock import patch
 
 from backup.history.snapshots import SnapshotBuilder
 from backup.service import upkeep
-from backup.service.awaited_cuts import AWAITED_LIMITS
 from backup.service.bootstrap import serve_backup, serve_copier
 from backup.service.context import BackupContext, BackupSettings
-from backup.service.cut_writer import CutLimits
+from backup.service.limits import AWAITED_LIMITS, CutLimits
 from backup.service.metrics import BackupMetrics
 from infra.backup.cut_counter import CutCounter
 from infra.broker.slot_map import read_slot_map

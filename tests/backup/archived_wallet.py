@@ -9,7 +9,8 @@ from backup.history.stored_cuts import Cut, read_cut
 from backup.restore.journals import continuing
 from backup.restore.origin import Origin
 from backup.restore.split import Split
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import CutLimits
 from contracts.messages.commands import OpenAccount
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap

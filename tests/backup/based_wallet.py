@@ -14,7 +14,8 @@ from backup.history.stored import StoredHistory
 from backup.history.stored_cuts import Cut, read_cut
 from backup.restore.journals import continuing, hand_over_base
 from backup.restore.split import Split
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import CutLimits
 from backup.service.refill import refill
 from contracts.chain import tip_after
 from contracts.messages.commands import OpenAccount

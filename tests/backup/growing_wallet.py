@@ -6,7 +6,8 @@ from typing import Final
 
 from backup.history.stored import StoredHistory
 from backup.history.stored_cuts import choose_timeline, read_cut
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import CutLimits
 from contracts.messages.events import PREVIOUS_JOURNAL_FORMAT
 from contracts.slot_map import SlotMap
 from infra.backup.archive import Archive

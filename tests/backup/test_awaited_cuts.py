@@ -11,8 +11,8 @@ import pytest
 
 from backup.history.fence import close, read_head, withdraw_promise
 from backup.history.stored_cuts import load_cut
-from backup.service.awaited_cuts import AwaitedCutWriter
-from backup.service.on_demand import RateLimit
+from backup.service.waiting.awaited_cuts import AwaitedCutWriter
+from backup.service.waiting.on_demand import RateLimit
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT
 from contracts.versions import OLDEST_COMPATIBLE
 from infra.backup.locations import Folder, address_of
@@ -103,7 +103,7 @@ async def test_a_cut_names_its_location_and_has_the_latest_keys(wallet, folder):
         for keys in ("[1]", "[1, 2]", "[]"):
             revision = await wallet.broker.put(API_KEYS_SUBJECT, keys.encode())
             await cuts.advance()  # although no journal has grown
-            assert cuts.confirmed.revision == revision
+            assert cuts.durable.revision == revision
             await wallet.grow(2)
             await cuts.advance()
             assert cuts.cut.api_keys is None
@@ -145,7 +145,7 @@ async def test_a_part_that_hangs_delays_no_cut(wallet, folder):
         while max(sizes) < 3_000:
             await wallet.grow(1)
             await cuts.advance()
-            journals = cuts.confirmed.cut.journals.values()
+            journals = cuts.durable.cut.journals.values()
             sizes = [sum(len(each.data) for each in journal.messages) for journal in journals]
         assert not any(journal.archived for journal in journals)
         assert await backed_up(folder) == wallet.count
@@ -206,7 +206,7 @@ async def test_an_upload_that_hangs_is_sent_again(wallet, folder):
         assert await cuts.advance()
         assert await backed_up(folder) == wallet.count
         pause.resume.set()
-        assert (cuts.confirmed.cut.number, cuts.cut.fences) == (2, ())
+        assert (cuts.durable.cut.number, cuts.cut.fences) == (2, ())
 
 
 async def test_an_upload_whose_response_hangs_is_recognised(wallet, folder):
@@ -217,7 +217,7 @@ async def test_an_upload_whose_response_hangs_is_recognised(wallet, folder):
         folder.faults.append(lambda upload: (upload(), is_over.wait(HANG_S)))
         assert await cuts.advance()
         is_over.set()
-        assert cuts.confirmed.cut.number == 2
+        assert cuts.durable.cut.number == 2
 
 
 async def test_an_ambiguous_upload_confirms_nothing_until_the_next_cut(wallet, folder):
@@ -231,9 +231,9 @@ async def test_an_ambiguous_upload_confirms_nothing_until_the_next_cut(wallet, f
         folder.faults.append(store_and_fail)
         with pytest.raises(OSError):  # noqa: PT011
             await cuts.advance()
-        assert cuts.confirmed.cut.number == 1
+        assert cuts.durable.cut.number == 1
         await cuts.advance()
-        assert cuts.confirmed.cut.number == 3
+        assert cuts.durable.cut.number == 3
     assert await backed_up(folder) == wallet.count
 
 
@@ -246,7 +246,7 @@ async def test_a_closed_timeline_confirms_nothing_more(wallet, folder, secret):
         for _ in range(2):
             with pytest.raises(FatalError, match=f"replaced .* timeline {SUCCESSOR}"):
                 await cuts.catch_up()
-        assert cuts.confirmed.cut.number == confirmed.number
+        assert cuts.durable.cut.number == confirmed.number
     async with service(wallet, folder) as restarted:
         with pytest.raises(FatalError, match="replaced"):
             await restarted.catch_up()
@@ -272,7 +272,7 @@ async def test_a_paused_service_cannot_pass_the_fence_through_a_pruned_name(
 ):
     async with service(wallet, folder) as paused, service(wallet, Folder(folder.path)) as other:
         await (paused if has_stored_before else other).catch_up()
-        before = paused.confirmed
+        before = paused.durable
         await wallet.grow(2)
         pause = Pause()
         folder.faults.append(pause)
@@ -286,7 +286,7 @@ async def test_a_paused_service_cannot_pass_the_fence_through_a_pruned_name(
         take_over(folder)
         pause.resume.set()
         assert not await advancing
-        assert paused.confirmed is before
+        assert paused.durable is before
 
 
 async def test_a_superseded_fence_keeps_its_name_but_not_its_messages(wallet, folder):

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from backup.service.awaited_cuts import AWAITED_LIMITS, AwaitedCutWriter
+from backup.service.limits import AWAITED_LIMITS
+from backup.service.waiting.awaited_cuts import AwaitedCutWriter
 from infra.backup.locations import Bucket
 from infra.backup.timeline import cut_numbers
 from infra.storage.s3 import S3Path, client

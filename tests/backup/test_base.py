@@ -21,7 +21,8 @@ from backup.restore.journals import continuing, hand_over_base
 from backup.restore.origin import Origin
 from backup.restore.point import draft_base, origin_at
 from backup.restore.split import Split
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import CutLimits
 from backup.service.refill import copy_base, refill
 from contracts.messages.commands import DefineAsset, Transfer
 from contracts.messages.queries import AccountsQuery

@@ -17,11 +17,11 @@ import pytest
 
 from backup.history.source import DamagedHistoryError
 from backup.history.stored_cuts import read_cut
-from backup.service.bootstrap import BUCKET_LIMITS
 from backup.service.copier_client import CopierError, GroupCopiers
 from backup.service.copier_messages import OWN_COPY
 from backup.service.copier_server import CopierServer
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import BUCKET_LIMITS, CutLimits
 from backup.service.refill import Refiller, refill
 from contracts.chain import tip_after
 from contracts.partitions import all_partitions, with_coordinator

@@ -12,9 +12,9 @@ from typing import Any, Final
 import pytest
 
 from backup.history.stored_cuts import Cut
-from backup.service.awaited_cuts import AwaitedCutWriter
 from backup.service.metrics import BackupMetrics
-from backup.service.on_demand import CutsOnDemand
+from backup.service.waiting.awaited_cuts import AwaitedCutWriter
+from backup.service.waiting.on_demand import CutsOnDemand
 from contracts.chain import tip_after
 from contracts.messages.commands import OpenAccount
 from contracts.partitions import all_partitions

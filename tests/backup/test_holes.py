@@ -12,7 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from backup.history.stored_cuts import Cut, read_cut
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import CutLimits
 from backup.service.refill import Refiller, refill
 from contracts.chain import tip_after
 from contracts.partitions import COORDINATOR

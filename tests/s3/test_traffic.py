@@ -8,12 +8,9 @@ from typing import Final
 
 import pytest
 
-from backup.service.bootstrap import (
-    BUCKET_LIMITS,
-    serve_backup,
-    serve_copier,
-)
+from backup.service.bootstrap import serve_backup, serve_copier
 from backup.service.context import BackupContext, BackupSettings
+from backup.service.limits import BUCKET_LIMITS
 from infra.backup.archive import Archive
 from infra.backup.locations import Bucket
 from infra.broker.port import Broker

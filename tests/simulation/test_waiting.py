@@ -65,7 +65,7 @@ def test_a_service_that_confirms_before_its_upload_is_caught(
     async def upload_later(location: Location, name: str, data: bytes, _resend_s: object) -> None:
         asyncio.get_running_loop().call_later(0.3, location.create, name, data, context=Context())
 
-    monkeypatch.setattr("backup.service.awaited_cuts.create_hedged", upload_later)
+    monkeypatch.setattr("backup.service.waiting.awaited_cuts.create_hedged", upload_later)
     assert "was shown before a cut" in first_failure(PAUSED)
 
 
@@ -94,7 +94,7 @@ def test_a_paused_service_that_no_fence_stops_is_caught(monkeypatch: pytest.Monk
 
 @pytest.mark.nightly
 def test_a_lease_that_outlasts_a_restore_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("backup.service.on_demand.LEASE_S", 60.0)
+    monkeypatch.setattr("backup.service.waiting.on_demand.LEASE_S", 60.0)
     assert "has served the linearizable" in first_failure(CUT_OFF)
 
 

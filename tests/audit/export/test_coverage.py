@@ -16,7 +16,8 @@ from audit.export.database import (
     run_query,
 )
 from backup.history.stored import StoredHistory
-from backup.service.cut_writer import CutLimits, CutWriter
+from backup.service.cut_writer import CutWriter
+from backup.service.limits import CutLimits
 from contracts.messages.commands import CloseTimestamp
 from contracts.timestamps import format_timestamp, parse_timestamp
 from infra.backup.locations import Folder

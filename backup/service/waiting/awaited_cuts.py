@@ -1,10 +1,10 @@
 """Stores the cuts of a wallet that waits for its backup.
 
 Each cut promises that the wallet shows nothing more until the location has a later one. Readers may
-show a cut once it is *confirmed*, which takes these rules (docs/design/backup.md):
+show a cut once it counts as *durable*, which takes these rules (docs/design/backup.md):
 
 1. This process has created the cut, with a conditional write. A restore fences it that way.
-2. If the cut before it is not a confirmed one of this process, a listing shows no later cut.
+2. If the cut before it is not a durable one of this process, a listing shows no later cut.
 3. A new wallet has closed its predecessors for good.
 
 Payments wait for all of that, so parts, full cuts and routine listings happen in the background.
@@ -19,12 +19,12 @@ from backup.history.fence import is_newest
 from backup.history.stored_cuts import Cut, replace_cut, sealed_cut
 from backup.service.copier import Ends, JournalCopier
 from backup.service.copier_client import GroupCopiers
-from backup.service.cut_writer import CutLimits, CutWriter
-from backup.service.hedged_upload import create_hedged
+from backup.service.cut_writer import CutWriter
+from backup.service.waiting.hedged_upload import create_hedged
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, WALLET_STREAM
 from contracts.versions import Version
-from infra.backup.archive import PART_BYTES, in_archive_thread
+from infra.backup.archive import in_archive_thread
 from infra.backup.cut_counter import CutCount
 from infra.backup.locations import Bucket, Location, address_of
 from infra.backup.timeline import cut_name, cut_numbers, recent
@@ -40,28 +40,9 @@ _PROMISES_SINCE: Final = Version(3, 0)
 
 _COMPACTION_SHARE: Final = 0.5
 """Of the increments that may follow a full cut. At their limit, payments wait for the next one."""
-_YEAR_MS: Final = 365 * 86_400_000
-
-AWAITED_LIMITS: Final = CutLimits(
-    increments=600,
-    increment_bytes=8 * PART_BYTES,
-    idle_ms=5_000,
-    listing_ms=_YEAR_MS,
-    idle_listing_ms=_YEAR_MS,
-    resend_s=0.4,
-)
-"""For a bucket. `advance` lists only after an error, or if `has_losses`.
-
-An idle wallet's cuts renew the readers' lease (`infra.broker.stored_ends`).
-"""
-
-AWAITED_FOLDER_LIMITS: Final = AWAITED_LIMITS._replace(
-    increments=4_000, superseded_ms=20_000, resend_s=None
-)
-"""A folder takes many more cuts a second, and a restore reads them much faster."""
 
 
-class Confirmed(NamedTuple):
+class Durable(NamedTuple):
     """A cut that the wallet may show."""
 
     cut: Cut
@@ -90,7 +71,7 @@ class AwaitedCutWriter(CutWriter):
     def __init__(self, broker: Broker, location: Location, secret: str, **options: Any) -> None:
         """The `options` are those of `CutWriter`."""
         super().__init__(broker, location, secret, **options)
-        self.confirmed: Confirmed | None = None
+        self.durable: Durable | None = None
         self._address = address_of(location)
         self._values: _Values | None = None
         self._compacted = 0
@@ -113,12 +94,12 @@ class AwaitedCutWriter(CutWriter):
         with `advance`. Raise OSError if the location fails.
         """
         newest = self.cut
-        if newest is None or self.confirmed is None or self.confirmed.cut.number != newest.number:
+        if newest is None or self.durable is None or self.durable.cut.number != newest.number:
             return
         is_done = self._compacted > newest.full_number
         if is_done or not self._has_many_increments(newest, _COMPACTION_SHARE):
             return
-        await in_archive_thread(replace_cut, self._location, self.confirmed.cut, self._secret)
+        await in_archive_thread(replace_cut, self._location, self.durable.cut, self._secret)
         self._compacted = newest.number
 
     async def has_losses(self) -> bool:
@@ -205,36 +186,36 @@ class AwaitedCutWriter(CutWriter):
             )
         return self._values
 
-    def _follows_confirmed(self, cut: Cut) -> bool:
-        return self.confirmed is not None and self.confirmed.cut.number == cut.number - 1
+    def _follows_durable(self, cut: Cut) -> bool:
+        return self.durable is not None and self.durable.cut.number == cut.number - 1
 
-    def _has_confirmed_values(self, cut: Cut) -> bool:
-        """Return whether the cut before this one is confirmed, and has the same `_Values`."""
-        if self.confirmed is None or self._values is None:
+    def _has_durable_values(self, cut: Cut) -> bool:
+        """Return whether the cut before this one is durable, and has the same `_Values`."""
+        if self.durable is None or self._values is None:
             return False
-        return self._follows_confirmed(cut) and self.confirmed.revision == self._values.revision
+        return self._follows_durable(cut) and self.durable.revision == self._values.revision
 
     @override
     def _is_due(self, cut: Cut) -> bool:
-        return not self._has_confirmed_values(cut) or super()._is_due(cut)
+        return not self._has_durable_values(cut) or super()._is_due(cut)
 
     @override
     def _may_build_on(self, previous: Cut) -> bool:
         # Only a full cut closes the wallet's predecessors.
-        return self.confirmed is not None and super()._may_build_on(previous)
+        return self.durable is not None and super()._may_build_on(previous)
 
     @override
     def _increment(self, cut: Cut, previous: Cut) -> Cut:
         return replace(
             cut.since(previous),
             full_number=max(previous.full_number, self._compacted),
-            api_keys=None if self._has_confirmed_values(cut) else cut.api_keys,
+            api_keys=None if self._has_durable_values(cut) else cut.api_keys,
         )
 
     @override
     async def _next_count(self, cut: Cut) -> CutCount | None:
         """Spare payments an fsync: new frames show by themselves that a clone is behind."""
-        if self.cut and self._follows_confirmed(cut) and cut.tips != self.cut.tips:
+        if self.cut and self._follows_durable(cut) and cut.tips != self.cut.tips:
             return self.cut.count
         return await super()._next_count(cut)
 
@@ -243,7 +224,7 @@ class AwaitedCutWriter(CutWriter):
         name = cut_name(cut.timeline, cut.number)
         sealed = sealed_cut(cut, self._secret)
         await create_hedged(self._location, name, sealed, self._limits.resend_s)
-        if self._follows_confirmed(cut):
+        if self._follows_durable(cut):
             return
         if not await in_archive_thread(is_newest, self._location, cut):
             raise FileExistsError(name)
@@ -256,4 +237,4 @@ class AwaitedCutWriter(CutWriter):
         assert stored is not None  # noqa: S101 - it was just stored
         assert self._values is not None  # noqa: S101 - `_take_cut` has read them
         whole = replace(cut, count=stored.count, fences=stored.fences)
-        self.confirmed = Confirmed(whole, self._values.revision, begun_s)
+        self.durable = Durable(whole, self._values.revision, begun_s)

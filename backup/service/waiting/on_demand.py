@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
-from backup.service.awaited_cuts import AwaitedCutWriter
 from backup.service.copier import COPY_ERRORS, describe_error
 from backup.service.cut_writer import UnsafeLocationError
 from backup.service.metrics import BackupMetrics
+from backup.service.waiting.awaited_cuts import AwaitedCutWriter
 from contracts.subjects import STORED_SUBJECT
 from infra.broker.port import Broker
 from infra.broker.slot_map import ObsoleteReleaseError, read_slot_map
@@ -45,7 +45,7 @@ _IDLE_LISTING_S: Final = 300.0
 
 
 class RateLimit:
-    """A token bucket, which bounds a bucket's bill."""
+    """Limits the cuts per second, and so the bill (token bucket)."""
 
     def __init__(self, per_s: int) -> None:
         self._interval_s = 1 / per_s
@@ -96,11 +96,11 @@ class CutsOnDemand:
         return msgspec.msgpack.encode(stored) if stored else b""
 
     def _stored_ends(self) -> StoredEnds | None:
-        confirmed = self._cuts.confirmed
-        if confirmed is None:
+        durable = self._cuts.durable
+        if durable is None:
             return None
-        ends = {n: journal.stream_sequence for n, journal in confirmed.cut.journals.items()}
-        return StoredEnds(ends, confirmed.revision, confirmed.begun_s + LEASE_S - self._clock())
+        ends = {n: journal.stream_sequence for n, journal in durable.cut.journals.items()}
+        return StoredEnds(ends, durable.revision, durable.begun_s + LEASE_S - self._clock())
 
     async def _store_cuts(self, stop: asyncio.Event) -> None:
         logged = None
@@ -154,7 +154,7 @@ class CutsOnDemand:
         must_list = self._must_list
         self._must_list = False
         began_s = self._clock()
-        before = self._cuts.confirmed
+        before = self._cuts.durable
         while not await self._cuts.advance(must_list=must_list):
             pass  # a command was faster
 
@@ -162,8 +162,8 @@ class CutsOnDemand:
         self._is_wanted.clear()
         self._rounds.advance(self._rounds.reached + 1)
         free_s = began_s
-        if (confirmed := self._cuts.confirmed) and confirmed is not before:
-            self._upload_s = self._clock() - confirmed.begun_s
+        if (durable := self._cuts.durable) and durable is not before:
+            self._upload_s = self._clock() - durable.begun_s
             if self._rate:
                 free_s = self._rate.spend(began_s)
         await asyncio.sleep(max(free_s - self._clock(), 0))
