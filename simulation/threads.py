@@ -12,7 +12,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from backup.service import hedged_upload
+from backup.service.waiting import hedged_upload
 from infra.backup.archive import Archive
 from infra.storage.partition_store import PartitionStore
 from simulation.cases import ARCHIVED, COMPACTED, FLUSHED, UPLOAD_HEDGED, killed
