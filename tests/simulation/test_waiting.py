@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from backup.history.stored_cuts import Cut
+from backup.history.stored_cuts import Cut, store_cut
 from backup.service.cut_writer import CutWriter
 from backup.service.pruner import prune_cuts
 from infra.backup.locations import Location
@@ -87,7 +87,11 @@ def test_a_paused_service_that_no_fence_stops_is_caught(monkeypatch: pytest.Monk
         await adopt(cuts, numbers)
         cuts._fences = ()  # noqa: SLF001
 
+    def store_without_fences(location: Location, cut: Cut, secret: str) -> None:
+        store_cut(location, replace(cut, fences=()), secret)
+
     monkeypatch.setattr(CutWriter, "_adopt", adopt_without_fences)
+    monkeypatch.setattr("backup.history.fence.store_cut", store_without_fences)
     failure = first_failure(OVERTAKEN)
     assert "was shown before a cut" in failure or "has served the linearizable" in failure
 
