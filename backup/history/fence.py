@@ -93,7 +93,7 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
     Once that `is_final`, no other restore can start from them, and they no longer count as
     complete. Raise FatalError if one has run since the claim, or has another successor.
     """
-    lengths = superseded_by(location, timeline, secret)
+    lengths = superseded_by(location, timeline, None)  # the secret may have been replaced since
     for old in sorted(lengths, key=int):
         while head := read_head(location, old, secret):
             cut = head.cut
@@ -102,10 +102,9 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
                 raise FatalError(overtaken_message(location, closer))
             if final_closer(location, cut) or (closer == timeline and not is_final):
                 break
-            has_grown = bool(head.secret) and cut.length > lengths[old]
-            if has_grown and not (
-                closer == timeline or has_lost_to(location, old, timeline, secret)
-            ):
+            is_comparable = bool(head.secret or lengths[old])  # another secret's length counts as 0
+            has_grown = is_comparable and cut.length > lengths[old] and closer != timeline
+            if has_grown and not has_lost_to(location, old, timeline, secret):
                 raise FatalError(outrun_message(location, old))
             promise = "" if is_final else cut.complete_in
             if _append(location, head, Closure(timeline, is_final), promise):
