@@ -74,8 +74,8 @@ class Payer:
         while True:
             await asyncio.sleep(_PAUSE_S * self._rng.random())
             account_id = self._rng.choice(self._account_ids)
-            queries = AccountQuery(account_id), TransferQuery(account_id, "unused")
-            await asyncio.gather(*map(self._query, queries))
+            lookup = TransferQuery(account_id, "unused")
+            await asyncio.gather(self._query(AccountQuery(account_id)), self._query(lookup))
 
     async def _submit(self, command: Command) -> Result | None:
         if gateway := self._gateway():
