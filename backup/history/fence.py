@@ -21,6 +21,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from backup.history.stored_cuts import Cut, load_cut, store_cut
+from infra.backup.cut_counter import CutCount
 from infra.backup.locations import Location
 from infra.backup.succession import (
     Closure,
@@ -37,7 +38,7 @@ from infra.runtime.process import FatalError
 
 
 class Head(NamedTuple):
-    """The newest cut of a timeline that has waited for its backup."""
+    """The newest cut of a timeline."""
 
     cut: Cut
     secret: str
@@ -46,11 +47,15 @@ class Head(NamedTuple):
 
 def read_head(location: Location, timeline: str, secret: str) -> Head | None:
     """Return None if a timeline has never waited, or if its newest cut is damaged."""
+    head = _read_newest(location, timeline, secret)
+    return head if head and head.cut.has_waited else None
+
+
+def _read_newest(location: Location, timeline: str, secret: str) -> Head | None:
     for number in newest_cut_numbers(location, timeline, secret)[-1:]:
         for known in (secret, ""):
             with suppress(BrokenSealError):
-                cut = load_cut(location, timeline, number, known or None)
-                return Head(cut, known) if cut.has_waited else None
+                return Head(load_cut(location, timeline, number, known or None), known)
     return None
 
 
@@ -102,26 +107,37 @@ def close_predecessors(location: Location, timeline: str, secret: str, *, is_fin
                 raise FatalError(overtaken_message(location, closer))
             if final_closer(location, cut) or (closer == timeline and not is_final):
                 break
-            is_comparable = bool(head.secret or lengths[old])  # another secret's length counts as 0
-            has_grown = is_comparable and cut.length > lengths[old] and closer != timeline
-            if has_grown and not has_lost_to(location, old, timeline, secret):
+            if closer != timeline and _has_outrun(location, head, timeline, lengths[old]):
                 raise FatalError(outrun_message(location, old))
             promise = "" if is_final else cut.complete_in
             if _append(location, head, Closure(timeline, is_final), promise):
                 break
 
 
-def withdraw_promise(location: Location, timeline: str, secret: str) -> None:
+def _has_outrun(location: Location, head: Head, successor: str, claimed_length: int) -> bool:
+    """Return whether a claimed timeline may have shown something since the claim."""
+    if not (head.secret or claimed_length):  # a claim gives another secret's timeline the length 0
+        return False
+    has_grown = head.cut.length > claimed_length
+    return has_grown and not has_lost_to(location, head.cut.timeline, successor, head.secret)
+
+
+def withdraw_promise(
+    location: Location, timeline: str, secret: str, count: CutCount | None = None
+) -> None:
     """Make sure that no restore takes a location for complete, before its wallet stops waiting.
 
-    Raise FatalError if a restore has closed the timeline, or one that it has claimed.
+    The cut that says so also takes the number of an upload that may still be on its way. A new
+    `count` leaves the data folder's other copies behind. Raise FatalError if a restore has closed
+    the timeline, or one that it has claimed.
     """
     if not is_confirmed(location, timeline, None):  # a restore may still start from a predecessor
         close_predecessors(location, timeline, secret, is_final=True)
-    while head := read_head(location, timeline, secret):
+    while head := _read_newest(location, timeline, secret):
         if closer_of(location, timeline, head.cut.closure):
             raise FatalError(f"A restore has just taken {location} over, so this wallet stops.")
-        if not head.cut.complete_in or _append(location, head, None, ""):
+        counted = replace(head.cut, count=count or head.cut.count)
+        if _append(location, Head(counted, head.secret), None, ""):
             return
 
 

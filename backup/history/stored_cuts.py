@@ -9,6 +9,7 @@ hash chains. It has either the messages themselves, or the hashes of their tails
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from typing import Final
 
@@ -133,14 +134,17 @@ class Cut(Struct, frozen=True, omit_defaults=True):
     """
     api_keys: str | None = None
     """With a promise, the stored list of API keys. An incremental cut omits an unchanged one."""
-    has_waited: bool = False
-    """Whether this cut or an earlier one of its timeline has a promise."""
     fences: tuple[int, ...] = ()
     """The cuts that one process has stored after another's promise. Their names are never freed,
     or that other process could create one again after a long pause, and take it for the newest.
     """
     closure: Closure | None = None
     """Set if a successor has stored this cut."""
+
+    @property
+    def has_waited(self) -> bool:
+        """Whether this cut or an earlier one of its timeline has a promise."""
+        return bool(self.complete_in or self.fences)
 
     @property
     def tail_names(self) -> list[str]:
@@ -320,6 +324,7 @@ def read_cut(
                 raise _unusable_error(location, str(error)) from None
             raise _unusable_error(location, f"{cut_name(timeline, number)} is missing") from None
         except BrokenSealError as error:
+            _check_not_foreign_closure(location, timeline, number)
             raise _unusable_error(location, str(error)) from error
         else:
             return cut
@@ -409,6 +414,17 @@ def _no_cut_error(location: Location) -> FatalError:
         f"{location} has no backup. Name a backup file, or a location in which the"
         " backup service has stored its first cut."
     )
+
+
+def _check_not_foreign_closure(location: Location, timeline: str, number: int) -> None:
+    """Raise FatalError if a cut fails its check because a restore without the secret stored it."""
+    with suppress(BrokenSealError):
+        if load_cut(location, timeline, number, secret="").closure:
+            raise FatalError(
+                f"A restore that lacked this timeline's secret has closed it, with {location}/"
+                f"{cut_name(timeline, number)}. That cut has no transfers. If that restore's wallet"
+                " has never run, move the cut away, and run this command again."
+            )
 
 
 def _unusable_error(location: Location, problem: str) -> DamagedHistoryError:

@@ -24,7 +24,7 @@ from backup.history.fence import (
 from backup.history.stored_cuts import Cut
 from contracts.subjects import FINISH_RESTORE_SUBJECT
 from infra.backup.archive import in_archive_thread
-from infra.backup.locations import Folder, Location, location_in
+from infra.backup.locations import Folder, Location, address_of, location_in
 from infra.backup.succession import (
     claim,
     confirm,
@@ -58,19 +58,13 @@ def predecessor_of(cut: Cut, source: Location, *, is_embedded: bool) -> Predeces
 
     A waiting wallet names its own location, of which the `source` may be a copy.
     """
-    location = location_in(cut.complete_in) if cut.complete_in else source
+    if cut.complete_in:
+        return Predecessor(cut.complete_in, cut.timeline, cut.length, is_local=False)
+    if not isinstance(source, Folder):
+        return Predecessor(f"{source}/", cut.timeline, cut.length, is_local=False)
     # A named folder may be missing only because its disk is absent.
-    is_local = is_embedded and isinstance(location, Folder) and not cut.has_waited
-    return Predecessor(_name_of(location), cut.timeline, cut.length, is_local)
-
-
-def is_in(old: Predecessor, location: Location) -> bool:
-    """Return whether retiring a predecessor would use this location."""
-    return old.location == _name_of(location)
-
-
-def _name_of(location: Location) -> str:
-    return str(location.path.resolve()) if isinstance(location, Folder) else f"{location}/"
+    is_local = is_embedded and not cut.has_waited
+    return Predecessor(address_of(source), cut.timeline, cut.length, is_local)
 
 
 async def keep_restore(broker: Broker, secret: str, *, is_forced: bool = False) -> str:
@@ -157,7 +151,8 @@ async def _retire(old: Predecessor, timeline: str, secret: str, *, is_forced: bo
     if await in_archive_thread(has_other_secret, location, old.timeline, secret):
         raise OSError("its backup has another secret")
 
-    related = await in_archive_thread(superseded_by_split, location, old.timeline)
+    family = await in_archive_thread(superseded_by_split, location, old.timeline)
+    related = [each for each in family if each != timeline]
     heads = await in_archive_thread(read_heads, location, related, secret)
     if await is_running(location, related):
         raise _NotRetiredError(

@@ -64,8 +64,8 @@ async def announce(plan: Plan, children: Children, is_unchecked: asyncio.Event) 
 
 def _waiting_text(plan: Plan) -> str:
     if plan.waits:
-        return "wait for the backup, and survive the loss of this machine"
-    at_risk = "don't wait for the backup, so the last ones would be lost with this machine"
+        return "wait for the backup, so a restore from it loses none"
+    at_risk = "don't wait for the backup, so a restore would lose the last ones"
     if plan.settings.backup_wait:
         return f"{at_risk}, until a start without --skip-backup-check"
     return at_risk

@@ -14,6 +14,7 @@ from backup.history.fence import withdraw_promise
 from contracts.subjects import SLOT_MAP_SUBJECT
 from ewallet.host.data_folder import DataFolder
 from infra.backup.archive import in_archive_thread
+from infra.backup.cut_counter import CutCounter
 from infra.backup.locations import Folder, Location, address_of, location_in
 from infra.backup.timeline import timelines
 from infra.broker.port import Broker
@@ -27,10 +28,12 @@ from infra.storage.paths import exists
 _LOG = logging.getLogger("ewallet")
 
 _FIRST_WAIT: Final = (
-    "Payments now wait until %s has them, so losing this machine loses none. They stop while that"
-    " location is unavailable. A bucket gets an upload per payment, up to EWALLET_BACKUP_CUTS_PER_S"
-    " a second: on Amazon S3, about $13 a month at one payment a second, and at most about $530 by"
-    " default. EWALLET_BACKUP_WAIT=0 turns waiting off."
+    "Payments now wait until %s has them, so a restore from there loses none. They stop while that"
+    " location is unavailable.%s EWALLET_BACKUP_WAIT=0 turns waiting off."
+)
+_BILL: Final = (
+    " It gets an upload per payment, up to EWALLET_BACKUP_CUTS_PER_S a second: on Amazon S3, about"
+    " $15 a month at one payment a second, and at most about $540 by default."
 )
 _NOT_WITHDRAWN: Final = (
     "A restore from %s may claim to have every payment, and that can't be withdrawn: %s. %s"
@@ -85,7 +88,8 @@ class Promise:
                     return False
         if wanted:
             write_private(path, wanted)
-            _LOG.warning(_FIRST_WAIT, self._location)
+            bill = "" if isinstance(self._location, Folder) else _BILL
+            _LOG.warning(_FIRST_WAIT, self._location, bill)
         else:
             path.unlink()
             sync_folder(path.parent)
@@ -93,7 +97,7 @@ class Promise:
 
     async def _withdraw(self, broker: Broker, address: str) -> None:
         """Raise OSError unless the location at an address has stopped promising anything."""
-        old = self._location_at(address)
+        old = self._location if address == address_of(self._location) else location_in(address)
         timeline = await wallet_timeline(broker)
         if timeline not in await in_archive_thread(timelines, old):
             # An empty or missing folder proves nothing, because its disk may only be absent.
@@ -103,13 +107,6 @@ class Promise:
             raise OSError("the wallet's backup is not there")
         if reason := await why_left_behind(broker, old, self._secret, self._folder.root):
             raise FatalError(reason)
-        await in_archive_thread(withdraw_promise, old, timeline, self._secret)
-
-    def _location_at(self, address: str) -> Location:
-        """Raise OSError if this process can't reach the location at an address."""
-        if address == address_of(self._location):
-            return self._location
-        location = location_in(address)
-        if not isinstance(location, Folder) and address_of(location) != address:
-            raise OSError("the endpoint has changed")
-        return location
+        # An unchecked wallet may be a clone, which must not stop its original.
+        count = None if self._is_waived else CutCounter(self._folder.root, old).increment()
+        await in_archive_thread(withdraw_promise, old, timeline, self._secret, count)

@@ -88,7 +88,7 @@ class SharedFolder(Folder):
 def cut_of(location, timeline, number, payments):
     journal = JournalCut(f"EVT_0-{timeline}", genesis(0), payments, 0, [])
     cut = Cut(number, number, SlotMap(1), RELEASE, 0, 0, {0: journal})
-    return replace(cut, complete_in=address_of(location), has_waited=True)
+    return replace(cut, complete_in=address_of(location))
 
 
 class Story:

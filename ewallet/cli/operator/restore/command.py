@@ -31,7 +31,7 @@ from backup.restore.journals import (
 from backup.restore.origin import Origin
 from backup.restore.point import draft_base, hand_over_snapshots, origin_at
 from backup.restore.takeover import supersedes_paying_wallet
-from backup.service.finish import is_in, predecessor_of
+from backup.service.finish import predecessor_of
 from contracts.chain import UnsupportedFormatError
 from contracts.timestamps import format_timestamp
 from ewallet.cli.operator.connection import NatsOptions, nats_options, run_command
@@ -235,6 +235,8 @@ async def _from_location(
         warn_of_keys(origin.api_keys)
     if request.only_check:
         click.echo(f"A restore that takes this location over {outlook(known)}.")
+        if cut.restore and not cut.restore.is_finished:
+            click.echo("The wallet's own restore is unfinished, and would stay so.")
         return None
     target = request.settings.backup
     known = known._replace(target=address_of(target) if target else "")
@@ -259,17 +261,20 @@ async def _continue(source: _Source, restored: Restored, request: Request) -> Re
     superseded = takeover.superseded
     # Compose's default backup is a volume of the project, so there a split changes the location.
     moves_split = is_split and not request.is_embedded and request.settings.has_default_backup
-    is_copy = cut.complete_in not in {"", address_of(source.archive.location)}
-    replaces_wallet = (cut.timeline in superseded and not is_copy) or moves_split
-    if restored.origin.is_rehearsal or not replaces_wallet:
+    target = request.settings.backup
+    is_in_own_location = target is not None and cut.complete_in in {"", address_of(target)}
+    replaces_wallet = cut.timeline in superseded and is_in_own_location
+    if restored.origin.is_rehearsal or not (replaces_wallet or moves_split):
         restored = as_rehearsal(restored, cut)
     origin = restored.origin
     if origin.restore and restored.certain_ms is not None and request.secret:
-        earlier = [each for each in origin.restore.predecessors if each.timeline not in superseded]
-        old = predecessor_of(cut, source.archive.location, is_embedded=request.is_embedded)
-        is_retired = cut.timeline in superseded and is_in(old, source.archive.location)
-        unclaimed = (*earlier,) if is_retired else (*earlier, old)
-        origin = replace(origin, restore=replace(origin.restore, predecessors=unclaimed))
+        unclaimed = [
+            each for each in origin.restore.predecessors if each.timeline not in superseded
+        ]
+        if not replaces_wallet:
+            location = source.archive.location
+            unclaimed.append(predecessor_of(cut, location, is_embedded=request.is_embedded))
+        origin = replace(origin, restore=replace(origin.restore, predecessors=tuple(unclaimed)))
     async with AsyncExitStack() as stack:
         draft = None
         if holes := _holes_before(origin, source.holes):
