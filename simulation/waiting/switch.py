@@ -7,6 +7,7 @@ from typing import Final
 
 from ewallet.embedded.promise import Promise
 from ewallet.host.data_folder import DataFolder
+from infra.backup.timeline import timelines
 from infra.broker.port import Broker
 from simulation.audit.books import check
 from simulation.cases import SWITCHED_OFF, SWITCHED_ON
@@ -38,7 +39,9 @@ class Switch:
             mean_s = interval_s if self._world.waits else _OFF_S
             await asyncio.sleep(self._rng.expovariate(1 / mean_s))
             async with operator:
-                await self.toggle()
+                # An empty location may be an absent disk, so `up` can't withdraw a promise there.
+                if not self._world.waits or timelines(self._world.location):
+                    await self.toggle()
 
     async def toggle(self) -> None:
         """Restart the wallet with the other setting. Its last uploads may still be under way."""
