@@ -102,6 +102,7 @@ async def test_a_cut_names_its_location_and_has_the_latest_keys(wallet, folder):
     async with service(wallet, folder, ROOMY) as cuts:
         for keys in ("[1]", "[1, 2]", "[]"):
             revision = await wallet.broker.put(API_KEYS_SUBJECT, keys.encode())
+            cuts.wanted_revision = revision
             await cuts.advance()  # although no journal has grown
             assert cuts.durable.revision == revision
             await wallet.grow(2)

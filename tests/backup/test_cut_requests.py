@@ -137,7 +137,7 @@ async def test_a_cut_asks_about_each_stream_once_and_about_a_lone_partition_neve
         await cuts.advance()
         assert not cuts.has_backlog
     journal_count = 0 if partition_count == 1 else len(all_partitions(partition_count))
-    assert list(observed.requests.values()) == [1] * (1 + journal_count)
+    assert list(observed.requests.values()) == [1] * journal_count
     assert len(await frames_of(stored(Folder(tmp_path)))) == len(frames)
 
 
@@ -207,3 +207,14 @@ async def test_the_frames_of_one_payment_share_a_cut_but_a_steady_stream_delays_
         stop.set()
     assert cut.length == 10 + frame_count
     assert (cut.number == 2) == is_one_cut
+
+
+async def test_a_change_of_the_keys_that_nobody_waits_for_is_stored_within_a_second(
+    tmp_path: Path,
+) -> None:
+    broker = await new_wallet(1, frames_of_one_partition())
+    async with service(broker, tmp_path) as cuts:
+        await broker.put(API_KEYS_SUBJECT, b"[]")
+        await asyncio.sleep(1)
+        await cuts.advance()
+    assert stored(Folder(tmp_path)).cut.api_keys == "[]"

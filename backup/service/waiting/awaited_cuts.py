@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from backup.history.fence import is_newest
 from backup.history.stored_cuts import Cut, replace_cut, sealed_cut
-from backup.service.copier import Ends, JournalCopier
+from backup.service.copier import JournalCopier
 from backup.service.copier_client import GroupCopiers
 from backup.service.cut_writer import CutWriter
 from backup.service.waiting.hedged_upload import create_hedged
@@ -29,15 +29,16 @@ from infra.backup.cut_counter import CutCount
 from infra.backup.locations import Bucket, Location, address_of
 from infra.backup.timeline import cut_name, cut_numbers, recent
 from infra.broker.authentication import has_authentication
-from infra.broker.port import Broker, BrokerError
+from infra.broker.port import Broker
 from infra.broker.restore_record import RestoreRecord, read_restore_record
 from infra.broker.slot_map import read_cluster_version, read_slot_map
-from infra.fail_stop import spawn
 from infra.runtime.process import FatalError
 
 _PROMISES_SINCE: Final = Version(3, 0)
 """Release 2.7 would build on a cut that closes its timeline."""
 
+_VALUES_S: Final = 1.0
+"""How long cuts may miss a change of the bucket `WALLET` for which nobody waits."""
 _COMPACTION_SHARE: Final = 0.5
 """Of the increments that may follow a full cut. At their limit, payments wait for the next one."""
 
@@ -72,8 +73,11 @@ class AwaitedCutWriter(CutWriter):
         """The `options` are those of `CutWriter`."""
         super().__init__(broker, location, secret, **options)
         self.durable: Durable | None = None
+        self.wanted_revision = 0
+        """A revision of the bucket `WALLET` that the next cut must have, if it exists."""
         self._address = address_of(location)
         self._values: _Values | None = None
+        self._values_due_s = 0.0
         self._compacted = 0
         """The number of the newest cut that `compact` has made a full one."""
 
@@ -133,7 +137,8 @@ class AwaitedCutWriter(CutWriter):
         self, copier: JournalCopier | GroupCopiers, slots: SlotMap, number: int
     ) -> Cut:
         taken_ms = self._now_ms()
-        values, ends = await self._values_and_ends(copier, taken_ms)
+        values = await self._current_values()
+        ends = await self._copy(copier, taken_ms)
         return Cut(
             number,
             full_number=number,
@@ -149,27 +154,12 @@ class AwaitedCutWriter(CutWriter):
             api_keys=values.api_keys,
         )
 
-    async def _values_and_ends(
-        self, copier: JournalCopier | GroupCopiers, taken_ms: int
-    ) -> tuple[_Values, Ends]:
-        """Return the values, and ends that were read after them.
-
-        The values rarely change, so the known ones are checked while the journals are read.
-        """
-        if known := self._values:
-            checking = spawn(self._broker.last_sequence(WALLET_STREAM), expected=BrokerError)
-            try:
-                ends = await self._copy(copier, taken_ms)
-            except BaseException:
-                checking.cancel()
-                await asyncio.gather(checking, return_exceptions=True)
-                raise
-            if await checking == known.revision:
-                return known, ends
-        values = await self._current_values()
-        return values, await self._copy(copier, taken_ms)
-
     async def _current_values(self) -> _Values:
+        """Spare most cuts a request: whoever must know that a change is stored asks for it."""
+        now_s = asyncio.get_running_loop().time()
+        known = self._values
+        if known and known.revision >= self.wanted_revision and now_s < self._values_due_s:
+            return known
         broker = self._broker
         revision = await broker.last_sequence(WALLET_STREAM)
         if self._values is None or self._values.revision != revision:
@@ -184,6 +174,7 @@ class AwaitedCutWriter(CutWriter):
                 await read_restore_record(broker),
                 keys.data.decode() if keys else "",
             )
+        self._values_due_s = now_s + _VALUES_S
         return self._values
 
     def _follows_durable(self, cut: Cut) -> bool:

@@ -87,6 +87,7 @@ class CutsOnDemand:
 
     async def _respond(self, request: bytes) -> bytes:
         wanted = _WANTED.decode(request)
+        self._cuts.wanted_revision = max(self._cuts.wanted_revision, wanted.revision or 0)
         with suppress(TimeoutError):
             async with asyncio.timeout(HELD_S_MAX):
                 while not ((stored := self._stored_ends()) and stored.has_any(wanted)):
