@@ -33,7 +33,7 @@ _FIRST_WAIT: Final = (
 )
 _BILL: Final = (
     " It gets an upload per payment, up to EWALLET_BACKUP_CUTS_PER_S a second: on Amazon S3, about"
-    " $15 a month at one payment a second, and at most about $540 by default."
+    " $16 a month at one payment a second, and at most about $530 by default."
 )
 _NOT_WITHDRAWN: Final = (
     "A restore from %s may claim to have every payment, and that can't be withdrawn: %s. %s"

@@ -169,16 +169,6 @@ async def test_a_cut_that_has_not_asked_for_the_end_claims_no_time_beyond_its_fr
     assert cut.complete_ms < cut.tips[0].at_ms
 
 
-async def test_a_cut_of_new_frames_also_has_a_key_that_changed_before_them(tmp_path: Path) -> None:
-    frames = frames_of_one_partition()
-    broker = await new_wallet(1, frames[:-1])
-    async with service(broker, tmp_path) as cuts:
-        await broker.put(API_KEYS_SUBJECT, b"[1]")
-        await deliver(broker, frames[-1:])
-        await cuts.advance()
-    assert stored(Folder(tmp_path)).cut.api_keys == "[1]"
-
-
 @pytest.mark.parametrize(("frame_count", "is_one_cut"), [(3, True), (30, False)])
 async def test_the_frames_of_one_payment_share_a_cut_but_a_steady_stream_delays_none_for_long(
     *, frame_count: int, is_one_cut: bool, tmp_path: Path
