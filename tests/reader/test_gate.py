@@ -23,7 +23,7 @@ from reader.bootstrap import serve_on
 from simulation.network_model import SeededNetworkModel
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.running import Journals, Running
-from tests.reader.test_forged_parts import FRAME_COUNT, Wallet
+from tests.reader.truncated_journal import FRAME_COUNT, Wallet
 
 pytestmark = pytest.mark.virtual_time
 
