@@ -50,7 +50,7 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     stack.stop()
 
     location.mkdir()
-    stack.start()
+    stack.start("--no-backup-wait")
     until(folder.log("backup").read_text, lambda log: "published" in log)
     assert children_of(stack.pids("backup")[0]) == [], "a small wallet needs no snapshot process"
     assert "ewallet_backup_lag_seconds" in get(f"http://127.0.0.1:{port}/metrics")
@@ -68,7 +68,7 @@ def test_each_group_gets_a_copier_and_the_last_cut_needs_none(stack: Stack, tmp_
     location = Folder(Path(settings["EWALLET_BACKUP"]))
     (port,) = free_loopback_ports(1)
     stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_GROUPS="2")
-    stack.configure(EWALLET_BACKUP_METRICS_PORT=str(port)).start()
+    stack.configure(EWALLET_BACKUP_METRICS_PORT=str(port)).start("--no-backup-wait")
     folder = DataFolder(stack.data)
     until(folder.log("copier-0").read_text, lambda text: "0-reader: snapshot at" in text)
     until(folder.log("copier-1").read_text, lambda text: "1-reader: snapshot at" in text)

@@ -274,5 +274,5 @@ def test_a_named_folder_is_degraded_only_on_the_data_disk(stacks, location):
         location.unlink()
         start_waiting(wallet)
         shutil.copytree(mounted, location.with_name("same device")).rename(location)
-    wallet.await_ready()
+        wallet.await_ready()  # the start marks the other device's copy as outdated
     until(lambda: readiness(wallet), lambda found: "backup_on_data_disk" in found)
