@@ -267,6 +267,8 @@ def slow_down_journal_2(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
 
     @dataclass
     class SlowConsumer:
+        reads_archive = False
+
         consumer: Consumer
 
         async def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
