@@ -22,7 +22,7 @@ from tests.system.waiting_wallet import client_of, give_ann_100, readiness, spen
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 SKIP = "--skip-backup-check"
-REFUSED = r"backup is unavailable\. Nothing was sent"
+NOT_SENT = r"backup is unavailable\. Nothing was sent"
 LOSSLESS = "would lose nothing"
 NOT_WAITING = "would be incomplete, because the wallet was not waiting"
 
@@ -91,7 +91,7 @@ def test_an_outage_stops_payments_but_not_stale_reads_and_ends_by_itself(wallet,
             client.transfer("ann", "shop", "100.00", "USD", "order")
         await_outage(wallet)
         assert readiness(wallet).startswith("503")
-        with pytest.raises(UnknownOutcomeError, match=REFUSED):
+        with pytest.raises(UnknownOutcomeError, match=NOT_SENT):
             client.transfer("bank", "ann", "1.00", "USD", "never-sent")
         with pytest.raises(UnavailableError):
             client.account("ann")
@@ -115,7 +115,7 @@ def test_an_old_wallet_that_was_paused_acknowledges_nothing_after_a_restore(wall
 
     until((wallet.data / "logs/backup.log").read_text, lambda text: "has been replaced" in text)
     with impatient(wallet) as client:
-        with pytest.raises(UnknownOutcomeError, match=REFUSED):
+        with pytest.raises(UnknownOutcomeError, match=NOT_SENT):
             client.transfer("ann", "shop", "100.00", "USD", "order")
         with pytest.raises(UnavailableError):
             client.account("ann")
@@ -271,7 +271,7 @@ def test_a_split_fences_its_parent_and_waits_too(wallet, location, settings, sta
     )
 
 
-def test_a_second_service_for_the_same_location_is_refused(wallet, settings):
+def test_a_second_service_for_the_same_location_is_rejected(wallet, settings):
     ended = run("backup", "run", "--data-dir", wallet.data, **settings)
     assert ended.returncode == os.EX_CONFIG
     assert "`ewallet up` runs the backup service" in ended.stderr
